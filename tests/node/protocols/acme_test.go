@@ -33,8 +33,8 @@ const (
 	serial = 7 // of its certificate
 )
 
-// acmeServer issues one certificate (RFC 8555). It checks the challenge, but no signatures. tests/system/interop/protocols
-// uses a real certificate authority.
+// acmeServer issues one certificate (RFC 8555). It checks the challenge, but no signatures. The tests in
+// tests/system/interop/protocols use a real certificate authority.
 type acmeServer struct {
 	*httptest.Server
 	caFile string
@@ -44,6 +44,7 @@ type acmeServer struct {
 	issued atomic.Pointer[[]byte]
 }
 
+// startACMEServer starts a certificate authority. It issues its certificate if check, the challenge, succeeds.
 func startACMEServer(t *testing.T, check func() error) *acmeServer {
 	t.Helper()
 	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "authority")
@@ -51,6 +52,7 @@ func startACMEServer(t *testing.T, check func() error) *acmeServer {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s := &acmeServer{caFile: certFile, pair: pair, check: check}
 	s.Server = httptest.NewUnstartedServer(s)
 	s.TLS = &tls.Config{Certificates: []tls.Certificate{pair}}
@@ -64,13 +66,20 @@ func (s *acmeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var signed struct{ Payload string }
 	_ = json.NewDecoder(r.Body).Decode(&signed) // a GET request has none
 	payload, _ := base64.RawURLEncoding.DecodeString(signed.Payload)
+
 	w.Header().Set("Replay-Nonce", "nonce")
 	respond := func(status int, format string, args ...any) {
 		w.Header().Set("Location", s.URL+r.URL.Path)
 		w.WriteHeader(status)
 		fmt.Fprintf(w, strings.ReplaceAll(format, "URL", s.URL), args...)
 	}
-	const order = `{"status": %q, "authorizations": ["URL/authorization"], "finalize": "URL/finalize", "certificate": "URL/certificate"}`
+	const order = `{
+		"status": %q,
+		"authorizations": ["URL/authorization"],
+		"finalize": "URL/finalize",
+		"certificate": "URL/certificate"
+	}`
+
 	switch r.URL.Path {
 	case "/directory":
 		respond(200, `{"newNonce": "URL/nonce", "newAccount": "URL/account", "newOrder": "URL/order"}`)
@@ -83,8 +92,14 @@ func (s *acmeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			respond(200, order, "ready")
 		}
 	case "/authorization":
-		status := map[bool]string{false: "pending", true: "valid"}[s.passed.Load()]
-		respond(200, `{"status": %q, "challenges": [{"type": "tls-alpn-01", "url": "URL/challenge", "token": "one"}, {"type": "http-01", "url": "URL/challenge", "token": "one"}]}`, status)
+		status := "pending"
+		if s.passed.Load() {
+			status = "valid"
+		}
+		respond(200, `{"status": %q, "challenges": [
+			{"type": "tls-alpn-01", "url": "URL/challenge", "token": "one"},
+			{"type": "http-01", "url": "URL/challenge", "token": "one"}
+		]}`, status)
 	case "/challenge":
 		if err := s.check(); err != nil {
 			respond(403, `{"type": "urn:ietf:params:acme:error:unauthorized", "detail": %q}`, err)
@@ -103,6 +118,7 @@ func (s *acmeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
+// issue signs the certificate request in a payload.
 func (s *acmeServer) issue(payload []byte) error {
 	var request struct{ CSR string }
 	if err := json.Unmarshal(payload, &request); err != nil {
@@ -116,6 +132,7 @@ func (s *acmeServer) issue(payload []byte) error {
 	if err != nil {
 		return err
 	}
+
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(serial),
 		DNSNames:     csr.DNSNames,
@@ -129,33 +146,58 @@ func (s *acmeServer) issue(payload []byte) error {
 
 func TestACMEWithTLSChallenge(t *testing.T) {
 	t.Parallel()
-	port := testutil.Ports(t, 1)[0]
-	testACME(t, port, 0, func() error { return checkTLSChallenge(testutil.Loopback(port)) })
+	config := harness.Config{Redis: harness.StartRedis(t).Addr}.WithFreePorts(t)
+	authority := startACMEServer(t, func() error { return checkTLSChallenge(testutil.Loopback(config.Port)) })
+	config.Server = authority.serverKeys()
+
+	first := harness.Start(t, config.YAML())
+	authority.expectCertificate(t, first)
+
+	// Another node finds the certificate in Redis, without the certificate authority.
+	authority.Close()
+	second := harness.Start(t, harness.Config{Redis: config.Redis, Server: authority.serverKeys()}.YAML())
+	authority.expectCertificate(t, second)
 }
 
 func TestACMEWithHTTPChallenge(t *testing.T) {
 	t.Parallel()
-	port := testutil.Ports(t, 1)[0]
-	addr := testutil.Loopback(port)
-	testACME(t, 0, port, func() error { return checkHTTPChallenge(addr) })
+	redis := harness.StartRedis(t)
+	httpPort := testutil.Ports(t, 1)[0]
+	httpAddr := testutil.Loopback(httpPort)
+	authority := startACMEServer(t, func() error { return checkHTTPChallenge(httpAddr) })
 
-	// All other requests to this port are sent to https.
-	f := func(method, path string, wantStatus int, wantLocation string) {
-		t.Helper()
-		t.Run(testutil.CaseName(method, path), func(t *testing.T) {
-			t.Helper()
-			resp, _, err := requestDomain(method, addr, path)
+	withHTTPPort := fmt.Sprintf("%s, http_port: %d", authority.serverKeys(), httpPort)
+	first := harness.Start(t, harness.Config{Redis: redis.Addr, Server: withHTTPPort}.YAML())
+	authority.expectCertificate(t, first)
+
+	// Another node finds the certificate in Redis, without the certificate authority.
+	authority.Close()
+	second := harness.Start(t, harness.Config{Redis: redis.Addr, Server: authority.serverKeys()}.YAML())
+	authority.expectCertificate(t, second)
+
+	// The plain port knows no other challenge, and redirects everything else to https.
+	tests := []struct {
+		method, path string
+		wantStatus   int
+		wantLocation string
+	}{
+		{method: "GET", path: "/x?y=z", wantStatus: 308, wantLocation: "https://" + domain + "/x?y=z"},
+		{method: "POST", path: "/x", wantStatus: 308, wantLocation: "https://" + domain + "/x"},
+		{method: "GET", path: "/.well-known/acme-challenge/another", wantStatus: 404},
+	}
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.method, test.path), func(t *testing.T) {
+			resp, _, err := requestDomain(test.method, httpAddr, test.path)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if location := resp.Header.Get("Location"); resp.StatusCode != wantStatus || location != wantLocation {
-				t.Errorf("%s %s: got status %d and location %q, want %d and %q", method, path, resp.StatusCode, location, wantStatus, wantLocation)
+
+			location := resp.Header.Get("Location")
+			if resp.StatusCode != test.wantStatus || location != test.wantLocation {
+				t.Errorf("got %d to %q, want %d to %q", resp.StatusCode, location, test.wantStatus, test.wantLocation)
 			}
 		})
 	}
-	f("GET", "/x?y=z", 308, "https://"+domain+"/x?y=z")
-	f("POST", "/x", 308, "https://"+domain+"/x")
-	f("GET", "/.well-known/acme-challenge/another", 404, "")
 }
 
 // A single node needs neither Redis nor a key, and keeps its certificate across a restart.
@@ -167,57 +209,58 @@ func TestACMEWithStorageDir(t *testing.T) {
 	acme := fmt.Sprintf(`tls: {acme: {domains: [%s], directory_url: "%s/directory", ca_file: %q, storage_dir: %q}}`,
 		domain, authority.URL, authority.caFile, dir)
 	server := []string{acme, fmt.Sprint("http_port: ", port), "http_redirect: false"}
-	n := harness.Start(t, nodetest.ConfigFile("", server...))
-	authority.expectCertificate(t, n)
-	nodetest.Reload(t, n, nodetest.ConfigFile(`routes: [{path: "/a", respond: {status: 200}}]`, server...))
-	n.Stop()
-	authority.Close()
-	authority.expectCertificate(t, harness.Start(t, nodetest.ConfigFile("", acme)))
 
+	node := harness.Start(t, nodetest.ConfigFile("", server...))
+	authority.expectCertificate(t, node)
+
+	// After a reload and a restart, the node has the certificate without the certificate authority.
+	nodetest.Reload(t, node, nodetest.ConfigFile(`routes: [{path: "/a", respond: {status: 200}}]`, server...))
+	node.Stop()
+	authority.Close()
+	restarted := harness.Start(t, nodetest.ConfigFile("", acme))
+	authority.expectCertificate(t, restarted)
+
+	// Only the owner can read the keys.
 	files, _ := filepath.Glob(filepath.Join(dir, "*"))
 	for _, file := range append(files, dir) {
-		if info, err := os.Stat(file); err != nil || info.Mode().Perm()&0o077 != 0 {
-			t.Errorf("others can read %s: %v", file, err)
+		if mode := testutil.Must(os.Stat(file)).Mode().Perm(); mode&0o077 != 0 {
+			t.Errorf("%s has the mode %v, want no access for others", file, mode)
 		}
 	}
 }
 
-// testACME starts a node that orders a certificate. Another node finds it in Redis, without contacting the certificate
-// authority.
-func testACME(t *testing.T, port, httpPort int, check func() error) {
-	t.Helper()
-	authority := startACMEServer(t, check)
-	server := func(httpPort int) string {
-		return fmt.Sprintf(`drain_delay_ms: 0, read_timeout_ms: 60000, write_timeout_ms: 60000, tls: {acme: {domains: [%s], email: ops@example.com, directory_url: "%s/directory", ca_file: %q}}, http_port: %s`,
-			domain, authority.URL, authority.caFile, portOrNone(httpPort))
-	}
-	config := harness.Config{
-		Port:      port,
-		AdminPort: testutil.Ports(t, 1)[0],
-		Server:    server(httpPort),
-		Redis:     harness.StartRedis(t).Addr,
-		Routes:    []string{`path: "/a", respond: {status: 200}`},
-	}
-	authority.expectCertificate(t, harness.Start(t, config.YAML()))
-	authority.Close()
-	config.Port, config.AdminPort, config.Server = 0, 0, server(0)
-	authority.expectCertificate(t, harness.Start(t, config.YAML()))
+// serverKeys returns the server section of a node that gets its certificate from s. The timeouts leave time for a
+// handshake on a busy machine.
+func (s *acmeServer) serverKeys() string {
+	return fmt.Sprintf(`drain_delay_ms: 0, read_timeout_ms: 60000, write_timeout_ms: 60000,
+  tls: {acme: {domains: [%s], email: ops@example.com, directory_url: "%s/directory", ca_file: %q}}`,
+		domain, s.URL, s.caFile)
 }
 
-func (s *acmeServer) expectCertificate(t *testing.T, n *harness.Node) {
+// expectCertificate waits until a node serves the certificate that s has issued. The node must report its expiry, and
+// send it even to a client that names no domain.
+func (s *acmeServer) expectCertificate(t *testing.T, node *harness.Node) {
 	t.Helper()
 	roots := x509.NewCertPool()
 	roots.AddCert(s.pair.Leaf)
-	client := &http.Client{Timeout: testutil.Timeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{ServerName: domain, RootCAs: roots}}}
+	client := &http.Client{
+		Timeout: testutil.Timeout,
+		Transport: &http.Transport{
+			DisableKeepAlives: true,
+			TLSClientConfig:   &tls.Config{ServerName: domain, RootCAs: roots},
+		},
+	}
 	testutil.Eventually(t, "the node has the certificate", func() bool {
-		resp, err := client.Get("https://" + n.Addr + "/health")
+		resp, err := client.Get("https://" + node.Addr + "/health")
 		return err == nil && resp.Body.Close() == nil
 	})
-	expiry := n.Metrics().Sum("gateway_certificate_expiry_timestamp_seconds", `domain="`+domain+`"`)
+
+	expiry := node.Metrics().Sum("gateway_certificate_expiry_timestamp_seconds", `domain="`+domain+`"`)
 	if int64(expiry) < time.Now().Unix() {
-		t.Errorf("the metric says that the certificate expires at %v", expiry)
+		t.Errorf("the metric says that the certificate expires at %v, which is in the past", expiry)
 	}
-	conn, err := tls.Dial("tcp", n.Addr, &tls.Config{InsecureSkipVerify: true})
+
+	conn, err := tls.Dial("tcp", node.Addr, &tls.Config{InsecureSkipVerify: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -238,6 +281,7 @@ func checkTLSChallenge(addr string) error {
 		return err
 	}
 	defer conn.Close()
+
 	leaf := conn.ConnectionState().PeerCertificates[0]
 	isAnswer := func(e pkix.Extension) bool { return e.Critical && e.Id.String() == "1.3.6.1.5.5.7.1.31" }
 	if !slices.ContainsFunc(leaf.Extensions, isAnswer) {
@@ -246,6 +290,7 @@ func checkTLSChallenge(addr string) error {
 	return leaf.VerifyHostname(domain)
 }
 
+// checkHTTPChallenge checks the response to the challenge with the token "one" (RFC 8555 section 8.3).
 func checkHTTPChallenge(addr string) error {
 	resp, body, err := requestDomain("GET", addr, "/.well-known/acme-challenge/one")
 	if err == nil && (resp.StatusCode != 200 || !strings.HasPrefix(body, "one.")) {
@@ -261,18 +306,13 @@ func requestDomain(method, addr, path string) (resp *http.Response, body string,
 		return nil, "", err
 	}
 	req.Host = domain + ":80"
-	if resp, err = testutil.Client.Transport.RoundTrip(req); err != nil {
+
+	resp, err = testutil.Client.Transport.RoundTrip(req)
+	if err != nil {
 		return nil, "", err
 	}
 	defer resp.Body.Close()
+
 	text, err := io.ReadAll(resp.Body)
 	return resp, string(text), err
-}
-
-// portOrNone returns a port for a configuration, and an empty variable for 0.
-func portOrNone(port int) string {
-	if port == 0 {
-		return `"${NO_PORT:-}"`
-	}
-	return fmt.Sprint(port)
 }

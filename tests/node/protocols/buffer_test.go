@@ -6,14 +6,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// bufferRoutes are for a node whose clients can each buffer clientShare bytes.
+// bufferRoutes are for a node with bufferMemory, of which each client can use a quarter: clientShare bytes.
 const (
-	bufferRoutes = `defaults: {upstream: "${UPSTREAM}", buffer_requests: true, max_body_bytes: unlimited}
+	bufferRoutes = `
+defaults: {upstream: "${UPSTREAM}", buffer_requests: true, max_body_bytes: unlimited}
 routes:
   - {path: /buffer}
   - {path: /limited, max_body_bytes: 100000}
@@ -24,9 +24,11 @@ routes:
 	clientShare  = 300_000
 )
 
-func TestBufferRequests(t *testing.T) {
+// With buffer_requests, the upstream gets a Content-Length even if the client has sent none. A body that does not fit
+// into the client's share of the buffers is refused.
+func TestBufferedRequestsReachTheUpstreamWithALength(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, bufferRoutes, bufferMemory)
+	node, upstream := nodetest.Start(t, bufferRoutes, bufferMemory)
 
 	type received struct {
 		body          string
@@ -38,111 +40,113 @@ func TestBufferRequests(t *testing.T) {
 		requests <- received{body: string(body), contentLength: r.ContentLength}
 	})
 
-	type testCase struct {
-		path         string
-		size         int
-		hasLength    bool
-		wantStatus   int
-		wantStreamed bool
+	const noLength = -1
+	tests := []struct {
+		path        string
+		size        int
+		sendsLength bool
+
+		wantStatus int
+		wantLength int64 // at the upstream
+	}{
+		{path: "/buffer", size: 100, wantStatus: 200, wantLength: 100},
+		{path: "/buffer", size: 8000, wantStatus: 200, wantLength: 8000},
+		{path: "/buffer", size: 9000, wantStatus: 200, wantLength: 9000}, // above the 8 KiB that all routes buffer
+		{path: "/buffer", size: clientShare - 1, wantStatus: 200, wantLength: clientShare - 1},
+		{path: "/buffer", size: clientShare, sendsLength: true, wantStatus: 200, wantLength: clientShare},
+		{path: "/buffer", size: clientShare + 1, sendsLength: true, wantStatus: 413},
+		{path: "/buffer", size: clientShare + 1, wantStatus: 413},
+		{path: "/limited", size: 100_000, wantStatus: 200, wantLength: 100_000},
+		{path: "/limited", size: 100_001, wantStatus: 413},
+		{path: "/retried", size: 9000, wantStatus: 200, wantLength: 9000},
+		{path: "/stream", size: 2 * clientShare, wantStatus: 200, wantLength: noLength}, // overrides the default
 	}
-	clients := map[string]*http.Client{"HTTP1": testutil.Client, "HTTP2": nodetest.HTTP2Client(t, nil)}
-	f := func(tc testCase) {
+	clients := map[string]*http.Client{"HTTP1": testutil.Client, "HTTP2": h2cClient(t)}
+	for _, test := range tests {
 		for protocol, client := range clients {
-			t.Run(testutil.CaseName(protocol, tc.path, tc.size, tc.hasLength), func(t *testing.T) {
-				want := received{body: strings.Repeat("0123456789", tc.size)[:tc.size], contentLength: int64(tc.size)}
-				if tc.wantStreamed {
-					want.contentLength = -1
+			t.Run(testutil.CaseName(protocol, test.path, test.size, test.sendsLength), func(t *testing.T) {
+				body := strings.Repeat("0123456789", test.size)[:test.size]
+				req, _ := http.NewRequestWithContext(t.Context(), "POST", node.URL(test.path), strings.NewReader(body))
+				if !test.sendsLength {
+					req.ContentLength = noLength
 				}
 
-				req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, n.URL(tc.path), strings.NewReader(want.body))
-				if !tc.hasLength {
-					req.ContentLength = -1
-				}
 				resp, err := client.Do(req)
 				if err != nil {
 					t.Fatal(err)
 				}
 				_ = resp.Body.Close()
 
-				if resp.StatusCode != tc.wantStatus {
-					t.Errorf("got status %d, want %d", resp.StatusCode, tc.wantStatus)
+				var got, want received // both stay empty if the request is refused
+				if len(requests) > 0 {
+					got = <-requests
 				}
-				if resp.StatusCode != http.StatusOK {
-					return
+				if test.wantStatus == http.StatusOK {
+					want = received{body: body, contentLength: test.wantLength}
 				}
-				if got := <-requests; got != want {
-					t.Errorf("the upstream got %d bytes with the length %d", len(got.body), got.contentLength)
+				if resp.StatusCode != test.wantStatus {
+					t.Errorf("got status %d, want %d", resp.StatusCode, test.wantStatus)
+				}
+				if got != want {
+					t.Errorf("the upstream got %d bytes with the length %d, want %d with %d",
+						len(got.body), got.contentLength, len(want.body), want.contentLength)
 				}
 			})
 		}
 	}
 
-	for _, size := range []int{100, 8000, 9000, clientShare - 1} {
-		f(testCase{path: "/buffer", size: size, wantStatus: 200})
-	}
-	f(testCase{path: "/buffer", size: clientShare, hasLength: true, wantStatus: 200})
-	f(testCase{path: "/buffer", size: clientShare + 1, hasLength: true, wantStatus: 413})
-	f(testCase{path: "/buffer", size: clientShare + 1, wantStatus: 413})
-	f(testCase{path: "/limited", size: 100_000, wantStatus: 200})
-	f(testCase{path: "/limited", size: 100_001, wantStatus: 413})
-	f(testCase{path: "/retried", size: 9000, wantStatus: 200})
-	f(testCase{path: "/stream", size: 2 * clientShare, wantStatus: 200, wantStreamed: true}) // not the default
-
 	if len(requests) > 0 {
 		t.Error("the upstream got a request that was refused")
 	}
-	nodetest.WaitForLog(t, n, `"status":413`, "server.max_buffered_bytes is 1200000")
+	nodetest.WaitForLog(t, node, `"status":413`, "server.max_buffered_bytes is 1200000")
 }
 
+// A body that would fit at another time gets a 503, which invites a retry, instead of a 413.
 func TestBufferedRequestIsRefusedWhileTheMemoryIsInUse(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, bufferRoutes, bufferMemory)
-	body := strings.Repeat("x", 2*clientShare/3)
-	request := "POST /buffer HTTP/1.1\r\nHost: a\r\nContent-Length: 200000\r\n\r\n" + body
-
-	isHeld := make(chan struct{}, 2)
+	node, upstream := nodetest.Start(t, bufferRoutes, bufferMemory)
+	arrived := make(chan struct{}, 2)
 	released := make(chan struct{})
 	defer close(released)
 	upstream.Handle(func(http.ResponseWriter, *http.Request) {
-		isHeld <- struct{}{}
+		arrived <- struct{}{}
 		<-released
 	})
-	nodetest.Dial(t, n, request)
-	testutil.Receive(t, "the upstream has the first request", isHeld)
 
-	_, r := nodetest.Dial(t, n, request)
-	resp, err := http.ReadResponse(r, nil)
-	if err != nil {
-		t.Fatal(err)
+	// One such request takes two thirds of the client's share.
+	request := "POST /buffer HTTP/1.1\r\nHost: a\r\nContent-Length: 200000\r\n\r\n" + strings.Repeat("x", 200_000)
+	nodetest.Dial(t, node, request)
+	testutil.Receive(t, "the upstream has the first request", arrived)
+
+	_, r := nodetest.Dial(t, node, request)
+
+	if resp := expectResponse(t, r, http.StatusServiceUnavailable); resp.Header.Get("Retry-After") == "" {
+		t.Errorf("got the headers %v, want Retry-After", resp.Header)
 	}
-	_ = resp.Body.Close()
-	if resp.StatusCode != http.StatusServiceUnavailable || resp.Header.Get("Retry-After") == "" || len(isHeld) > 0 {
-		t.Errorf("got %s with %v, want a 503 from the gateway with Retry-After", resp.Status, resp.Header)
+	if len(arrived) > 0 {
+		t.Error("the upstream got the second request")
 	}
 }
 
 // A client of a bidirectional stream waits for a response before it finishes its request.
 func TestGRPCCallsAreNotBuffered(t *testing.T) {
 	t.Parallel()
-	upstream := harness.StartUpstream(t)
-	n, _ := nodetest.Start(t, `routes: [{path: "/*", upstream: "h2c://`+upstream.Addr+`", buffer_requests: true}]`)
+	node, _ := nodetest.Start(t, `routes: [{path: "/*", upstream: "${HTTP2_UPSTREAM}", buffer_requests: true}]`)
 
-	const message = "\x00\x00\x00\x00\x02hi"
+	// The client sends one message, and leaves its request open.
+	message := grpcMessage("hi")
 	body, sender := io.Pipe()
 	defer sender.Close()
 	go func() { _, _ = io.WriteString(sender, message) }()
 
-	req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, n.URL("/echo.Echo/Call"), body)
+	req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, node.URL("/echo.Echo/Call"), body)
 	req.Header.Set("Content-Type", "application/grpc")
-	resp, err := nodetest.HTTP2Client(t, nil).Do(req)
+	resp, err := h2cClient(t).Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
+	defer sender.Close() // first, because closing the response waits for the request
 
-	got := make([]byte, len(message))
-	if _, err := io.ReadFull(resp.Body, got); string(got) != message {
-		t.Errorf("got %q and %v, want the message back", got, err)
-	}
-	_ = sender.Close()
+	expectNext(t, resp.Body, message) // the upstream's echo
 }

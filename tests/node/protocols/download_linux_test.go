@@ -1,8 +1,6 @@
 package protocols
 
 import (
-	"bufio"
-	"bytes"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -22,18 +20,10 @@ const (
 	downloadRequest = "GET /open/file HTTP/1.1\r\nHost: a\r\n\r\n"
 )
 
-func beginDownload(t *testing.T, r *bufio.Reader) *http.Response {
-	t.Helper()
-	resp, err := http.ReadResponse(r, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return resp
-}
-
+// After a splice, the gateway must be exactly at the end of the body on both connections.
 func TestDownloadsKeepBothConnections(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	file := make([]byte, downloadSize)
 	rand.Read(file)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
@@ -41,57 +31,81 @@ func TestDownloadsKeepBothConnections(t *testing.T) {
 		w.Header().Set("X-Connection", r.RemoteAddr)
 		w.Write(file)
 	})
-	_, r := nodetest.Dial(t, n, strings.Repeat(downloadRequest, 3))
-	connections := map[string]bool{}
+
+	_, r := nodetest.Dial(t, node, strings.Repeat(downloadRequest, 3))
+
+	upstreamConns := map[string]bool{}
 	for range 3 {
-		resp := beginDownload(t, r)
-		connections[resp.Header.Get("X-Connection")] = true
-		if got, err := io.ReadAll(resp.Body); err != nil || !bytes.Equal(got, file) {
-			t.Fatalf("got %d bytes and %v, want the file", len(got), err)
-		}
+		resp := expectResponse(t, r, 200)
+		expectAll(t, resp.Body, string(file))
+		upstreamConns[resp.Header.Get("X-Connection")] = true
 	}
-	if len(connections) != 1 {
-		t.Errorf("%d connections to the upstream, want 1", len(connections))
+	if len(upstreamConns) != 1 {
+		t.Errorf("%d connections to the upstream, want 1", len(upstreamConns))
 	}
-	testutil.Eventually(t, "the log has the size", func() bool { return n.Log.Line(fmt.Sprintf(`"bytes_out":%d,`, downloadSize)) != "" })
+	nodetest.WaitForLog(t, node, fmt.Sprintf(`"bytes_out":%d,`, downloadSize))
 }
 
-func TestDownloadBreaksOff(t *testing.T) {
+func TestClientAndLogNoticeADownloadThatBreaksOff(t *testing.T) {
 	t.Parallel()
-	f := func(cause string, idleTimeoutMS int, end func(*http.Request)) {
-		t.Helper()
-		t.Run(cause, func(t *testing.T) {
-			t.Helper()
-			n, upstream := nodetest.Start(t, fmt.Sprintf(`routes: [{path: "/open/*", upstream: "${UPSTREAM}", idle_timeout_ms: %d}]`, idleTimeoutMS))
+	tests := []struct {
+		name          string
+		idleTimeoutMS string
+		afterHalf     func(*http.Request) // what the upstream does instead of sending the rest
+		wantCause     string
+	}{
+		{
+			name:          "the upstream closes the connection",
+			idleTimeoutMS: "60000",
+			afterHalf:     func(*http.Request) {},
+			wantCause:     "unexpected EOF",
+		},
+		{
+			name:          "the upstream hangs",
+			idleTimeoutMS: "100",
+			afterHalf:     func(r *http.Request) { <-r.Context().Done() },
+			wantCause:     "timeout",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			node, upstream := nodetest.Start(t, `
+routes:
+  - path: "/open/*"
+    upstream: "${UPSTREAM}"
+    idle_timeout_ms: `+test.idleTimeoutMS)
 			upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 				w.Header().Set("Content-Length", fmt.Sprint(downloadSize))
 				w.Write(make([]byte, downloadSize/2))
-				end(r)
+				test.afterHalf(r)
 			})
-			_, r := nodetest.Dial(t, n, downloadRequest)
-			if _, err := io.Copy(io.Discard, beginDownload(t, r).Body); !errors.Is(err, io.ErrUnexpectedEOF) {
+
+			_, r := nodetest.Dial(t, node, downloadRequest)
+			_, err := io.Copy(io.Discard, expectResponse(t, r, 200).Body)
+
+			if !errors.Is(err, io.ErrUnexpectedEOF) {
 				t.Errorf("got %v, want an incomplete body", err)
 			}
-			testutil.Eventually(t, "the log says "+cause, func() bool { return n.Log.Line("incomplete message from the upstream", cause) != "" })
+			nodetest.WaitForLog(t, node, "incomplete message from the upstream", test.wantCause)
 		})
 	}
-	f("unexpected EOF", 60_000, func(*http.Request) {})
-	f("timeout", 100, func(r *http.Request) { <-r.Context().Done() })
 }
 
 func TestDownloadEndsIfClientDoesNotRead(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes, "write_timeout_ms: 100")
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes, "write_timeout_ms: 100")
+	const size = 1 << 30
 	ended := make(chan error, 1)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Length", fmt.Sprint(1<<30))
-		_, err := io.Copy(w, &measuredBody{size: 1 << 30})
+		w.Header().Set("Content-Length", fmt.Sprint(size))
+		_, err := io.CopyN(w, zeros{}, size)
 		ended <- err
 	})
-	nodetest.Dial(t, n, downloadRequest)
-	testutil.Eventually(t, "the download ends", func() bool { return len(ended) > 0 })
-	if <-ended == nil {
+
+	nodetest.Dial(t, node, downloadRequest)
+
+	if err := testutil.Receive(t, "the download ends", ended); err == nil {
 		t.Error("the upstream could send everything")
 	}
-	testutil.Eventually(t, "the log names the setting", func() bool { return n.Log.Line("response is incomplete", "write_timeout_ms") != "" })
+	nodetest.WaitForLog(t, node, "response is incomplete", "write_timeout_ms")
 }

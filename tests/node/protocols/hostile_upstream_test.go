@@ -90,7 +90,7 @@ func TestResponseFieldsAreLimited(t *testing.T) {
 					memory = "max_buffered_bytes: 67108864"
 					wantStatus = http.StatusOK
 				}
-				n, upstream := nodetest.Start(t, `routes: [{path: /a, upstream: "`+url+`"}]`, memory)
+				node, upstream := nodetest.Start(t, `routes: [{path: /a, upstream: "`+url+`"}]`, memory)
 				upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 					for name, values := range test.header {
 						w.Header()[name] = values
@@ -98,17 +98,18 @@ func TestResponseFieldsAreLimited(t *testing.T) {
 					_, _ = io.WriteString(w, "the page")
 				})
 
-				resp := n.Get("/a")
+				resp := node.Get("/a")
 
 				if resp.Status != wantStatus {
 					t.Fatalf("got status %d, want %d", resp.Status, wantStatus)
 				}
-				nodetest.WaitForLog(t, n, `"path":"/a"`, test.wantInLog)
+				nodetest.WaitForLog(t, node, `"path":"/a"`, test.wantInLog)
 			})
 		}
 	}
 }
 
+// The gateway must answer each PING. If the upstream reads nothing, those answers would pile up in its memory.
 func TestUpstreamThatFloodsWithPingsGetsDisconnected(t *testing.T) {
 	t.Parallel()
 	listener := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
@@ -123,8 +124,8 @@ func TestUpstreamThatFloodsWithPingsGetsDisconnected(t *testing.T) {
 		// Wait for the request, and read nothing after it.
 		_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
 		_, _ = io.ReadFull(conn, make([]byte, len(http2.ClientPreface)))
-		framer := http2.NewFramer(bufio.NewWriter(conn), conn)
 		_ = http2.NewFramer(conn, nil).WriteSettings()
+		framer := http2.NewFramer(bufio.NewWriter(conn), conn) // sends many PINGs in one write
 		for isRequest := false; !isRequest && err == nil; {
 			var frame http2.Frame
 			frame, err = framer.ReadFrame()
@@ -135,12 +136,12 @@ func TestUpstreamThatFloodsWithPingsGetsDisconnected(t *testing.T) {
 			err = framer.WritePing(false, [8]byte{})
 		}
 	}()
-	n, _ := nodetest.Start(t, `routes: [{path: /a, upstream: "h2c://`+listener.Addr().String()+`"}]`)
+	node, _ := nodetest.Start(t, `routes: [{path: /a, upstream: "h2c://`+listener.Addr().String()+`"}]`)
 
-	n.Get("/a").CheckProblem(t, http.StatusBadGateway, "upstream-failed")
+	node.Get("/a").CheckProblem(t, http.StatusBadGateway, "upstream-failed")
 
 	// Which limit comes first depends on the size of the socket buffers.
-	line := nodetest.WaitForLog(t, n, `"path":"/a"`)
+	line := nodetest.WaitForLog(t, node, `"path":"/a"`)
 	if !strings.Contains(line, "is not reading") && !strings.Contains(line, "frame flood") {
 		t.Errorf("the log does not say why the request has failed: %s", line)
 	}

@@ -1,8 +1,6 @@
 package protocols
 
 import (
-	"bytes"
-	"cmp"
 	"fmt"
 	"io"
 	"net/http"
@@ -13,7 +11,6 @@ import (
 	"time"
 
 	"golang.org/x/net/http2"
-	"golang.org/x/net/http2/hpack"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
@@ -21,59 +18,75 @@ import (
 )
 
 // Requests over HTTP/2 go through the same pipeline as all others.
-func TestHTTP2(t *testing.T) {
+func TestHTTP2RequestsAreForwardedLimitedAndRejected(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 routes:
-  - {path: "/open/*", upstream: "${UPSTREAM}", max_body_bytes: 900}
-  - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true, rate_limit: {rate: 1, per: day, burst: 2, key_by: user}}
+  - path: "/open/*"
+    upstream: "${UPSTREAM}"
+    max_body_bytes: 900
+  - path: "/users/*"
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit: {rate: 1, per: day, burst: 2, key_by: user}
 `)
-	c := nodetest.HTTP2Client(t, nil)
-	got := nodetest.Received(t, nodetest.SendHTTP2(t, c, "POST", n.URL("/open/x?a=b"), strings.NewReader("a body"), "X-Own", "1", "Cookie", "a=b"))
-	if got.Body != "a body" || got.Method != "POST" || http.Header(got.Headers).Get("X-Own") != "1" || http.Header(got.Headers).Get("X-Forwarded-For") != "127.0.0.1" {
-		t.Errorf("the upstream received %+v", got)
-	}
-	bearer := "Bearer " + harness.Token(t, "alice")
-	for _, want := range []int{200, 200, 429} {
-		if resp := nodetest.SendHTTP2(t, c, "GET", n.URL("/users/1"), nil, "Authorization", bearer); resp.Status != want || resp.Header.Get("Ratelimit") == "" {
-			t.Errorf("got status %d and headers %v, want %d", resp.Status, resp.Header, want)
-		}
-	}
-	f := func(status int, code, method, path string, body io.Reader, headers ...string) {
-		t.Helper()
-		t.Run(testutil.CaseName(code, path), func(t *testing.T) {
-			t.Helper()
-			resp := nodetest.SendHTTP2(t, c, method, n.URL(path), body, headers...)
-			resp.CheckProblem(t, status, code)
-		})
-	}
-	f(401, "token-missing", "GET", "/users/1", nil)
-	f(404, "no-route", "GET", "/nowhere", nil)
-	f(413, "body-too-large", "POST", "/open/x", bytes.NewReader(make([]byte, 901)))
-	f(413, "body-too-large", "POST", "/open/x", io.MultiReader(bytes.NewReader(make([]byte, 901)))) // of unknown length
-	nodetest.WaitForLog(t, n, `"status":429`, `"user":"alice"`)
+	client := h2cClient(t)
 
-	// An event stream arrives while it is sent.
+	t.Run("forwarding", func(t *testing.T) {
+		body := strings.NewReader("a body")
+		resp := nodetest.SendHTTP2(t, client, "POST", node.URL("/open/x?a=b"), body, "X-Own", "1", "Cookie", "a=b")
+
+		got := nodetest.Received(t, resp)
+		if got.Method != "POST" || got.Body != "a body" {
+			t.Errorf("the upstream received %s with %q, want the POST with its body", got.Method, got.Body)
+		}
+		expectHeaders(t, got.Headers, map[string]string{"X-Own": "1", "X-Forwarded-For": "127.0.0.1"})
+	})
+
+	t.Run("rate limit", func(t *testing.T) {
+		bearer := "Bearer " + harness.Token(t, "alice")
+
+		for _, want := range []int{200, 200, 429} {
+			resp := getOverHTTP2(t, client, node.URL("/users/1"), "Authorization", bearer)
+			if resp.Status != want || resp.Header.Get("Ratelimit") == "" {
+				t.Errorf("got status %d and %v, want %d and a RateLimit header", resp.Status, resp.Header, want)
+			}
+		}
+		nodetest.WaitForLog(t, node, `"status":429`, `"user":"alice"`)
+	})
+
+	t.Run("problems", func(t *testing.T) {
+		getOverHTTP2(t, client, node.URL("/users/1")).CheckProblem(t, 401, "token-missing")
+		getOverHTTP2(t, client, node.URL("/nowhere")).CheckProblem(t, 404, "no-route")
+
+		tooLarge := strings.Repeat("x", 901)
+		for _, body := range []io.Reader{strings.NewReader(tooLarge), withoutLength(tooLarge)} {
+			nodetest.SendHTTP2(t, client, "POST", node.URL("/open/x"), body).CheckProblem(t, 413, "body-too-large")
+		}
+	})
+}
+
+func TestHTTP2EventsAreForwardedAtOnce(t *testing.T) {
+	t.Parallel()
+	node, upstream := nodetest.Start(t, `routes: [{path: /events, upstream: "${UPSTREAM}"}]`)
+	events := []string{"data: 0\n\n", "data: 1\n\n", "data: 2\n\n"}
 	next := make(chan struct{})
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "text/event-stream")
-		for i := range 3 {
-			fmt.Fprintf(w, "data: %d\n\n", i)
-			_ = http.NewResponseController(w).Flush()
+		for _, event := range events {
+			nodetest.SendEvent(w, event)
 			<-next
 		}
 	})
-	req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, n.URL("/open/events"), nil)
-	resp, err := c.Do(req)
+
+	resp, err := h2cClient(t).Get(node.URL("/events"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	for i := range 3 {
-		event := make([]byte, len("data: 0\n\n"))
-		if _, err := io.ReadFull(resp.Body, event); err != nil || string(event) != fmt.Sprintf("data: %d\n\n", i) {
-			t.Fatalf("got %q, %v, want event %d", event, err, i)
-		}
+
+	// The upstream goes on only when the client has the previous event.
+	for _, event := range events {
+		expectNext(t, resp.Body, event)
 		next <- struct{}{}
 	}
 }
@@ -81,151 +94,185 @@ routes:
 // A client has no more requests in progress over HTTP/2 than connections over HTTP/1.1.
 func TestHTTP2StreamsCountAsConnections(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes: [{path: "/open/*", upstream: "${UPSTREAM}"}]`, "max_connections_per_client: 5")
+	node, upstream := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}"}]`,
+		"max_connections_per_client: 5")
 	arrived := make(chan struct{}, 20)
 	released := make(chan struct{})
 	upstream.Handle(func(http.ResponseWriter, *http.Request) {
 		arrived <- struct{}{}
 		<-released
 	})
-	c := nodetest.HTTP2Client(t, nil)
-	var all sync.WaitGroup
-	// The connection itself counts too. The requests start one after the other, so that all use the same connection.
+
+	// Four requests and their connection make five. They start one after the other, so that all use one connection.
+	client := h2cClient(t)
+	var inProgress sync.WaitGroup
 	for range 4 {
-		all.Go(func() { nodetest.SendHTTP2(t, c, "GET", n.URL("/open/x"), nil) })
+		inProgress.Go(func() { getOverHTTP2(t, client, node.URL("/a")) })
 		testutil.Receive(t, "the upstream receives the request", arrived)
 	}
-	resp := nodetest.SendHTTP2(t, c, "GET", n.URL("/open/x"), nil)
+
+	fifth := getOverHTTP2(t, client, node.URL("/a"))
 	close(released)
-	all.Wait()
-	resp.CheckProblem(t, 429, "too-many-connections")
+	inProgress.Wait()
+
+	fifth.CheckProblem(t, 429, "too-many-connections")
 }
 
 // A refused upload ends a connection over HTTP/1.1. An HTTP/2 connection must stay open, because other requests share
 // it.
 func TestHTTP2RefusedUploadDoesNotEndConnection(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes: [{path: "/1", upstream: "${UPSTREAM}"}, {path: "/2", upstream: "${HTTP2_UPSTREAM}"}]`)
+	node, upstream := nodetest.Start(t, `
+routes:
+  - {path: /http1, upstream: "${UPSTREAM}"}
+  - {path: /http2, upstream: "${HTTP2_UPSTREAM}"}
+`)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
-	c := nodetest.HTTP2Client(t, nil)
-	for _, path := range []string{"/1", "/2"} {
-		body, client := io.Pipe()
-		go func() { _, _ = io.Copy(client, strings.NewReader(strings.Repeat("a", 400_000))) }() // more than the upstream reads, and no end
-		if resp := nodetest.SendHTTP2(t, c, "POST", n.URL(path), body); resp.Status != http.StatusForbidden {
+	client := h2cClient(t)
+
+	for _, path := range []string{"/http1", "/http2"} {
+		// The upload has more than the upstream reads, and no end.
+		body, sender := io.Pipe()
+		go func() { _, _ = io.WriteString(sender, strings.Repeat("a", 400_000)) }()
+		if resp := nodetest.SendHTTP2(t, client, "POST", node.URL(path), body); resp.Status != http.StatusForbidden {
 			t.Errorf("%s: got status %d, want 403", path, resp.Status)
 		}
-		isReused := false
-		trace := &httptrace.ClientTrace{GotConn: func(conn httptrace.GotConnInfo) { isReused = conn.Reused }}
-		req, _ := http.NewRequestWithContext(httptrace.WithClientTrace(t.Context(), trace), http.MethodGet, n.URL("/health"), nil)
-		resp, err := c.Do(req)
-		if err != nil {
-			t.Fatal(err)
-		}
-		_ = resp.Body.Close()
-		if !isReused {
+
+		if !reusesConnection(t, client, node.URL("/health")) {
 			t.Errorf("%s: the next request needs a new connection", path)
 		}
 	}
 }
 
-// Requests that are in progress when the node stops get their responses.
-func TestHTTP2Drain(t *testing.T) {
+func TestHTTP2RequestsInProgressSurviveAStop(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes: [{path: "/open/*", upstream: "${UPSTREAM}"}]`)
+	node, upstream := nodetest.Start(t, `routes: [{path: "/open/*", upstream: "${UPSTREAM}"}]`)
 	arrived := make(chan struct{})
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		close(arrived)
 		time.Sleep(300 * time.Millisecond) // the node is stopping
 		fmt.Fprint(w, "done")
 	})
-	c := nodetest.HTTP2Client(t, nil)
+
+	client := h2cClient(t)
 	result := make(chan harness.Response, 1)
-	go func() { result <- nodetest.SendHTTP2(t, c, "GET", n.URL("/open/x"), nil) }()
+	go func() { result <- getOverHTTP2(t, client, node.URL("/open/x")) }()
 	testutil.Receive(t, "the upstream receives the request", arrived)
-	n.Stop()
+
+	node.Stop()
+
 	if resp := testutil.Receive(t, "the client gets a response", result); resp.Status != 200 || resp.Body != "done" {
 		t.Errorf("got %+v, want the response of the upstream", resp)
 	}
-	if line := n.Log.Line("/open/x"); line == "" || strings.Contains(line, `"error"`) {
+	if line := node.Log.Line("/open/x"); line == "" || strings.Contains(line, `"error"`) {
 		t.Errorf("the log line is %q, want one without an error", line)
 	}
 }
 
+// reusesConnection sends a GET request, and reports whether the client had an open connection for it.
+func reusesConnection(t *testing.T, client *http.Client, url string) (isReused bool) {
+	t.Helper()
+	trace := &httptrace.ClientTrace{GotConn: func(conn httptrace.GotConnInfo) { isReused = conn.Reused }}
+	req, _ := http.NewRequestWithContext(httptrace.WithClientTrace(t.Context(), trace), http.MethodGet, url, nil)
+
+	resp, err := client.Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = resp.Body.Close()
+	return isReused
+}
+
+// The upstream begins a response, and then waits. It is normal for a client to cancel an event stream, or a response of
+// which it has got all that it can expect. Any other early end is an error in the log.
 func TestHTTP2ResponseThatEndsEarlyIsLogged(t *testing.T) {
 	t.Parallel()
-	// The client accepts window bytes. Without a write timeout, it resets the stream when it has the header and these
-	// bytes.
-	f := func(path string, window uint32, writeTimeout string, wantError bool) {
-		t.Helper()
-		t.Run(testutil.CaseName(path, window, writeTimeout), func(t *testing.T) {
-			t.Helper()
-			n, upstream := nodetest.Start(t, strings.ReplaceAll(nodetest.EndlessRoutes, `"/open/*", upstream: "${`, `"/open/*", upstream: "${HTTP2_`), "write_timeout_ms: "+cmp.Or(writeTimeout, "60000"))
+	tests := []struct {
+		name     string
+		path     string // the query describes the response, see nodetest.BeginResponse
+		window   uint32 // the bytes of the body that the client accepts
+		isSilent bool   // the client waits for the write timeout, instead of cancelling after these bytes
+
+		wantError bool
+	}{
+		{name: "cancelled before a body of known length", path: "/open/x?length=100000", wantError: true},
+		{name: "cancelled before a body of unknown length", path: "/open/x", wantError: true},
+		{name: "cancelled while a byte waits", path: "/open/x?send=1", wantError: true},
+		{name: "timeout", path: "/open/x?send=1", isSilent: true, wantError: true},
+		{name: "timeout of an event stream", path: "/open/x?events&send=1", isSilent: true, wantError: true},
+		{name: "timeout behind a cache", path: "/cached/x?length=100000&send=1", isSilent: true, wantError: true},
+
+		{name: "cancelled event stream", path: "/open/x?events"},
+		{name: "cancelled after a part of a body of unknown length", path: "/open/x?send=1", window: 1},
+		{name: "cancelled after the last byte", path: "/open/x?length=70000&send=70000", window: 70000},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			writeTimeout := "write_timeout_ms: 60000"
+			if test.isSilent {
+				writeTimeout = "write_timeout_ms: 200"
+			}
+			node, upstream := nodetest.Start(t, `
+routes:
+  - {path: "/open/*", upstream: "${HTTP2_UPSTREAM}"}
+  - {path: "/cached/*", upstream: "${UPSTREAM}", cache: {}}
+`, writeTimeout)
 			upstream.Handle(nodetest.BeginResponse)
-			conn, received := nodetest.Dial(t, n, http2.ClientPreface)
-			defer conn.Close()
-			var block bytes.Buffer
-			encoder := hpack.NewEncoder(&block)
-			framer := http2.NewFramer(conn, received)
-			for _, field := range [][2]string{{":method", "GET"}, {":scheme", "http"}, {":authority", "a"}, {":path", path}} {
-				_ = encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]})
+			client := dialWithWindow(t, node, test.window)
+			defer client.conn.Close()
+
+			client.sendGet(test.path)
+			_ = client.framer.WriteWindowUpdate(0, 1<<20) // for the connection, so that only the stream's window counts
+			if !test.isSilent {
+				client.readHeaderAndBytes(test.window)
+				client.cancel(client.lastStream)
 			}
-			_ = framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: window})
-			_ = framer.WriteHeaders(http2.HeadersFrameParam{
-				StreamID:      1,
-				BlockFragment: block.Bytes(),
-				EndStream:     true,
-				EndHeaders:    true,
-			})
-			_ = framer.WriteWindowUpdate(0, 1<<20)
-			for left := window; writeTimeout == ""; {
-				frame, err := framer.ReadFrame()
-				if err != nil {
-					t.Fatalf("%s: %v", path, err)
-				}
-				h := frame.Header()
-				if h.Type == http2.FrameData {
-					left -= h.Length
-				}
-				if h.StreamID == 1 && left == 0 {
-					_ = framer.WriteRSTStream(1, http2.ErrCodeCancel)
-					break
-				}
-			}
-			if line := nodetest.WaitForLog(t, n, `"status":200`); strings.Contains(line, `"error"`) != wantError {
-				t.Errorf("%s: the log line is %s, want an error: %t", path, line, wantError)
+
+			line := nodetest.WaitForLog(t, node, `"status":200`)
+			if strings.Contains(line, `"error"`) != test.wantError {
+				t.Errorf("the log line is %s, want an error: %t", line, test.wantError)
 			}
 		})
 	}
-	f("/open/x?length=100000", 0, "", true)
-	f("/open/x", 0, "", true)
-	f("/open/x?send=1", 0, "", true)
-	f("/open/x?send=1", 0, "200", true)
-	f("/open/x?events&send=1", 0, "200", true)
-	f("/cached/x?length=100000&send=1", 0, "200", true)
-
-	f("/open/x?events", 0, "", false)
-	f("/open/x?send=1", 1, "", false)
-	f("/open/x?length=70000&send=70000", 70000, "", false)
 }
 
-func TestHTTP2AddsNoContentType(t *testing.T) {
-	t.Parallel()
-	n, _ := nodetest.Start(t, `cors: {allow_origins: ["https://a"]}
-routes:
-  - {path: /moved, redirect: /fixed}
-  - {path: /fixed, respond: {body: hello}}`)
-	http2 := nodetest.HTTP2Client(t, nil)
-	http2.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-
-	f := func(method, path string, headers ...string) {
-		t.Helper()
-		want := harness.Request(t, method, n.URL(path), "", headers...)
-		got := nodetest.SendHTTP2(t, http2, method, n.URL(path), nil, headers...)
-		if got.Status != want.Status || got.Header.Get("Content-Type") != want.Header.Get("Content-Type") {
-			t.Errorf("%s %s: got %d %v, but over HTTP/1.1 %d %v", method, path, got.Status, got.Header, want.Status, want.Header)
+// readHeaderAndBytes reads the header of the only response, and so many bytes of its body.
+func (c *rawHTTP2Client) readHeaderAndBytes(missing uint32) {
+	c.Helper()
+	for {
+		frame := c.readFrame().Header()
+		if frame.Type == http2.FrameData {
+			missing -= frame.Length
+		}
+		if frame.StreamID == c.lastStream && missing == 0 {
+			return
 		}
 	}
-	f("GET", "/moved")
-	f("GET", "/fixed")
-	f("OPTIONS", "/fixed", "Origin", "https://a", "Access-Control-Request-Method", "GET")
+}
+
+// The gateway's own responses must have the same Content-Type, or none, in both protocols.
+func TestHTTP2AddsNoContentType(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `
+cors: {allow_origins: ["https://a"]}
+routes:
+  - {path: /moved, redirect: /fixed}
+  - {path: /fixed, respond: {body: hello}}
+`)
+	client := h2cClient(t)
+	client.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+
+	expectSameAsHTTP1 := func(method, path string, headers ...string) {
+		t.Helper()
+		want := harness.Request(t, method, node.URL(path), "", headers...)
+		got := nodetest.SendHTTP2(t, client, method, node.URL(path), nil, headers...)
+		if got.Status != want.Status || got.Header.Get("Content-Type") != want.Header.Get("Content-Type") {
+			t.Errorf("%s %s: got %d %v, but over HTTP/1.1 %d %v",
+				method, path, got.Status, got.Header, want.Status, want.Header)
+		}
+	}
+
+	expectSameAsHTTP1("GET", "/moved")
+	expectSameAsHTTP1("GET", "/fixed")
+	expectSameAsHTTP1("OPTIONS", "/fixed", "Origin", "https://a", "Access-Control-Request-Method", "GET")
 }

@@ -5,46 +5,95 @@ import (
 	"log"
 	"net/http"
 	"net/http/httptest"
-	"strings"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
+// Each part of a node that opens TLS connections has its own setting for a private certificate authority. The timeouts
+// are long, so that a handshake on a busy machine fails because of its certificate.
 func TestUnknownCertificateAuthoritySaysWhatToSet(t *testing.T) {
 	t.Parallel()
 	private := httptest.NewUnstartedServer(http.NotFoundHandler())
 	private.Config.ErrorLog = log.New(io.Discard, "", 0)
 	private.StartTLS()
 	t.Cleanup(private.Close)
+	env := "PRIVATE=" + private.Listener.Addr().String()
 
-	f := func(name, setting, sections string, server ...string) {
-		t.Run(name, func(t *testing.T) {
+	tests := []struct {
+		name        string
+		config      string
+		wantSetting string
+	}{
+		{
+			name: "upstream",
+			config: `
+routes:
+  - path: /a
+    upstream: "https://${PRIVATE}"
+    connections: {connect_timeout_ms: 60000}`,
+			wantSetting: "upstream_tls.ca_file",
+		},
+		{
+			name: "health check",
+			config: `
+routes:
+  - path: /never-requested
+    upstream: "https://${PRIVATE}"
+    connections: {connect_timeout_ms: 60000}
+    health_check: {path: /, interval_ms: 60000, timeout_ms: 60000}`,
+			wantSetting: "upstream_tls.ca_file",
+		},
+		{
+			name: "forward auth",
+			config: `
+routes:
+  - path: /a
+    respond: {body: ok}
+    forward_auth: {url: "https://${PRIVATE}", timeout_ms: 60000}`,
+			wantSetting: "SSL_CERT_FILE",
+		},
+		{
+			name: "JWKS",
+			config: `
+jwt: {jwks_url: "https://${PRIVATE}", issuer: a}
+routes: [{path: /a, respond: {body: ok}}]`,
+			wantSetting: "SSL_CERT_FILE",
+		},
+		{
+			name: "Redis",
+			config: `
+redis: {url: "rediss://${PRIVATE}", timeout_ms: 1000}
+routes: [{path: /a, respond: {body: ok}}]`,
+			wantSetting: "redis.tls.ca_file",
+		},
+		{
+			name: "traces",
+			config: `
+otel: {endpoint: "https://${PRIVATE}", sample_ratio: 1}
+routes: [{path: /a, respond: {body: ok}}]`,
+			wantSetting: "OTEL_EXPORTER_OTLP_CERTIFICATE",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			if !strings.Contains(sections, "routes:") {
-				sections += "\nroutes: [{path: /a, respond: {body: ok}}]"
-			}
-			n := harness.Start(t, nodetest.ConfigFile(sections, server...), "PRIVATE="+private.Listener.Addr().String())
-			if len(server) == 0 { // otherwise the port has TLS
-				n.Get("/a")
-			}
+			node := harness.Start(t, nodetest.ConfigFile(test.config), env)
 
-			line := nodetest.WaitForLog(t, n, "unknown authority")
-			if !strings.Contains(line, setting) {
-				t.Errorf("got %s, want it to name %s", line, setting)
-			}
+			node.Get("/a") // for the parts that connect only because of a request
+
+			expectInLine(t, nodetest.WaitForLog(t, node, "unknown authority"), test.wantSetting)
 		})
 	}
-	// The timeouts are long, so that a handshake on a busy machine fails because of its certificate.
-	f("upstream", "upstream_tls.ca_file",
-		`routes: [{path: /a, upstream: "https://${PRIVATE}", connections: {connect_timeout_ms: 60000}}]`)
-	f("health check", "upstream_tls.ca_file", `routes: [{path: /b, upstream: "https://${PRIVATE}",
-  connections: {connect_timeout_ms: 60000}, health_check: {path: /, interval_ms: 60000, timeout_ms: 60000}}]`)
-	f("forward auth", "SSL_CERT_FILE", `routes: [{path: /a, respond: {body: ok}, forward_auth: {url: "https://${PRIVATE}", timeout_ms: 60000}}]`)
-	f("JWKS", "SSL_CERT_FILE", `jwt: {jwks_url: "https://${PRIVATE}", issuer: a}`)
-	f("Redis", "redis.tls.ca_file", `redis: {url: "rediss://${PRIVATE}", timeout_ms: 1000}`)
-	f("traces", "OTEL_EXPORTER_OTLP_CERTIFICATE", `otel: {endpoint: "https://${PRIVATE}", sample_ratio: 1}`)
-	f("ACME", "server.tls.acme.ca_file", "",
-		`tls: {acme: {domains: [example.com], directory_url: "https://${PRIVATE}", storage_dir: "`+t.TempDir()+`"}}`)
+
+	t.Run("ACME", func(t *testing.T) {
+		t.Parallel()
+		const routes = `routes: [{path: /a, respond: {body: ok}}]`
+		acme := `tls: {acme: {domains: [example.com], directory_url: "https://${PRIVATE}", storage_dir: "${DIR}"}}`
+
+		node := harness.Start(t, nodetest.ConfigFile(routes, acme), env, "DIR="+t.TempDir())
+
+		expectInLine(t, nodetest.WaitForLog(t, node, "unknown authority"), "server.tls.acme.ca_file")
+	})
 }

@@ -3,6 +3,7 @@ package protocols
 import (
 	"context"
 	"crypto/tls"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -16,94 +17,131 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// proxyHeader is what a TCP load balancer sends before the bytes of a client.
+// proxyHeader returns what a TCP load balancer sends before the bytes of a client, in version 1 or 2 of the protocol.
 func proxyHeader(t *testing.T, version byte, client string) string {
 	t.Helper()
 	source, err := net.ResolveTCPAddr("tcp", client)
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := proxyproto.HeaderProxyFromAddrs(version, source, &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 80}).Format()
+
+	destination := &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 80}
+	text, err := proxyproto.HeaderProxyFromAddrs(version, source, destination).Format()
 	if err != nil {
 		t.Fatal(err)
 	}
 	return string(text)
 }
 
-// clientOf sends a header and a request over a connection, and returns the client address that the upstream receives.
-// The request has a different address in X-Forwarded-For.
-func clientOf(t *testing.T, conn net.Conn, text string) string {
+// startWithProxyProtocol starts a node with proxy_protocol and further keys in its server section. Its upstream
+// responds with "client=" and the address that it is told.
+func startWithProxyProtocol(t *testing.T, server ...string) *harness.Node {
 	t.Helper()
-	if _, err := io.WriteString(conn, text+"GET /x HTTP/1.1\r\nHost: a\r\nConnection: close\r\nX-Forwarded-For: 198.51.100.9\r\n\r\n"); err != nil {
+	server = append(server, "proxy_protocol: true")
+	node, upstream := nodetest.Start(t, `routes: [{path: /x, upstream: "${UPSTREAM}"}]`, server...)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.WriteString(w, "client="+r.Header.Get("X-Real-IP"))
+	})
+	return node
+}
+
+const (
+	forwardedFor = "198.51.100.9" // the X-Forwarded-For of each request
+	notServed    = ""             // instead of a client's address
+)
+
+// expectClient sends a PROXY header, if there is one, and a request. It checks the client's address at the upstream.
+func expectClient(t *testing.T, conn net.Conn, header, want string) {
+	t.Helper()
+	const request = "GET /x HTTP/1.1\r\nHost: a\r\nConnection: close\r\nX-Forwarded-For: " + forwardedFor + "\r\n\r\n"
+	if _, err := io.WriteString(conn, header+request); err != nil {
 		t.Fatal(err)
 	}
 	response, err := io.ReadAll(conn)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, client, _ := strings.Cut(string(response), "client=")
-	return client
+
+	if _, got, _ := strings.Cut(string(response), "client="); got != want {
+		t.Errorf("after %.20q, the client is %q, want %q", header, got, want)
+	}
 }
 
-func TestProxyProtocol(t *testing.T) {
+// A TCP load balancer does not look at HTTP, so after a PROXY header, X-Forwarded-For is whatever the client has sent.
+func TestProxyHeaderNamesTheClient(t *testing.T) {
 	t.Parallel()
-	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "server")
-	upstream := harness.StartUpstream(t)
-	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.WriteString(w, "client="+r.Header.Get("X-Real-IP"))
-	})
-	start := func(server string) *harness.Node {
-		return harness.Start(t, harness.Config{Server: "drain_delay_ms: 0, read_timeout_ms: 60000, write_timeout_ms: 60000, " + server, Routes: []string{`path: "/x", upstream: "` + upstream.URL + `"`}}.YAML())
+	node := startWithProxyProtocol(t, "trusted_proxies: [127.0.0.1]")
+	const (
+		loadBalancer = "127.0.0.1"
+		signature    = "\r\n\r\n\x00\r\nQUIT\n" // begins a header of version 2
+	)
+
+	tests := []struct{ name, header, wantClient string }{
+		{"version 1", proxyHeader(t, 1, "203.0.113.5:4711"), "203.0.113.5"},
+		{"version 2", proxyHeader(t, 2, "203.0.113.6:4711"), "203.0.113.6"},
+		{"IPv6", proxyHeader(t, 2, "[2001:db8::7]:4711"), "2001:db8::7"},
+		{"IPv6 to IPv4, as nginx sends it", "PROXY TCP6 2001:db8::7 192.0.2.1 4711 80\r\n", "2001:db8::7"},
+		{"no header, from a proxy for HTTP", "", forwardedFor},
+		{"UNKNOWN", "PROXY UNKNOWN\r\n", loadBalancer},
+		{"LOCAL", signature + "\x20\x00\x00\x00", loadBalancer},
+		{"AF_UNIX", signature + "\x21\x31\x00\xd8" + strings.Repeat("\x00", 216), loadBalancer},
+		{"invalid", "PROXY TCP4 nonsense\r\n", notServed},
 	}
-	clear := start("proxy_protocol: true, trusted_proxies: [127.0.0.1], max_connections_per_client: 1")
-	f := func(header, want string) {
-		t.Helper()
-		t.Run(testutil.CaseName(want), func(t *testing.T) {
-			t.Helper()
-			conn, _ := nodetest.Dial(t, clear.For(t), "")
-			if got := clientOf(t, conn, header); got != want {
-				t.Errorf("%.20q: the client is %q, want %q", header, got, want)
-			}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			conn, _ := nodetest.Dial(t, node, "")
+
+			expectClient(t, conn, test.header, test.wantClient)
 		})
 	}
-	f(proxyHeader(t, 1, "203.0.113.5:4711"), "203.0.113.5") // each address only once, because of the limit
-	f(proxyHeader(t, 2, "203.0.113.6:4711"), "203.0.113.6")
-	f(proxyHeader(t, 2, "[2001:db8::7]:4711"), "2001:db8::7")
-	f("", "198.51.100.9") // a proxy for HTTP
-	const unknown, version2 = "PROXY UNKNOWN\r\n", "\r\n\r\n\x00\r\nQUIT\n"
-	f(unknown, "127.0.0.1")
-	f(version2+"\x20\x00\x00\x00", "127.0.0.1")                             // LOCAL
-	f(version2+"\x21\x31\x00\xd8"+strings.Repeat("\x00", 216), "127.0.0.1") // AF_UNIX
-	f("PROXY TCP6 2001:db8::7 192.0.2.1 4711 80\r\n", "2001:db8::7")        // as nginx sends it
-	f("PROXY TCP4 nonsense\r\n", "")
 
-	http2 := nodetest.HTTP2Client(t, nil)
-	http2.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) {
-		conn, _ := nodetest.Dial(t, clear, unknown)
-		return conn, nil
-	}
-	if got := nodetest.SendHTTP2(t, http2, "GET", clear.URL("/x"), nil, "X-Forwarded-For", "198.51.100.9").Body; got != "client=127.0.0.1" {
-		t.Errorf("over HTTP/2, the upstream receives %s", got)
-	}
+	t.Run("UNKNOWN over HTTP2", func(t *testing.T) {
+		client := h2cClient(t)
+		client.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) {
+			conn, _ := nodetest.Dial(t, node, "PROXY UNKNOWN\r\n")
+			return conn, nil
+		}
 
-	// The connections are counted for the client, not for the load balancer.
-	_, first := nodetest.Dial(t, clear, proxyHeader(t, 1, "203.0.113.7:1")+"GET /x HTTP/1.1\r\nHost: a\r\n\r\n")
-	if resp, err := http.ReadResponse(first, nil); err != nil || resp.StatusCode != 200 {
-		t.Fatalf("got %v, %v", resp, err)
-	}
-	f(proxyHeader(t, 1, "203.0.113.7:2"), "")
-	f(proxyHeader(t, 1, "203.0.113.8:2"), "203.0.113.8")
+		resp := getOverHTTP2(t, client, node.URL("/x"), "X-Forwarded-For", forwardedFor)
 
-	secure := start("proxy_protocol: true, trusted_proxies: [127.0.0.1], tls: {cert_file: " + certFile + ", key_file: " + keyFile + "}")
-	conn, _ := nodetest.Dial(t, secure, proxyHeader(t, 2, "203.0.113.7:4711"))
-	if got := clientOf(t, tls.Client(conn, &tls.Config{InsecureSkipVerify: true}), ""); got != "203.0.113.7" {
-		t.Errorf("with TLS, the client is %q", got)
-	}
+		if want := "client=" + loadBalancer; resp.Body != want {
+			t.Errorf("got %q, want %q", resp.Body, want)
+		}
+	})
+}
 
-	// An untrusted peer must not be able to spoof its address.
-	untrusted := start("proxy_protocol: true, trusted_proxies: [192.0.2.1]")
-	conn, _ = nodetest.Dial(t, untrusted, "")
-	if got := clientOf(t, conn, proxyHeader(t, 1, "203.0.113.7:4711")); got != "" {
-		t.Errorf("a client has chosen the address %s", got)
-	}
+func TestConnectionsCountForTheClientInTheProxyHeader(t *testing.T) {
+	t.Parallel()
+	node := startWithProxyProtocol(t, "trusted_proxies: [127.0.0.1]", "max_connections_per_client: 1")
+	_, r := nodetest.Dial(t, node, proxyHeader(t, 1, "203.0.113.7:1")+"GET /x HTTP/1.1\r\nHost: a\r\n\r\n")
+	expectResponse(t, r, 200) // the connection stays open
+
+	sameClient, _ := nodetest.Dial(t, node, "")
+	expectClient(t, sameClient, proxyHeader(t, 1, "203.0.113.7:2"), notServed)
+
+	otherClient, _ := nodetest.Dial(t, node, "")
+	expectClient(t, otherClient, proxyHeader(t, 1, "203.0.113.8:2"), "203.0.113.8")
+}
+
+func TestProxyHeaderComesBeforeTheTLSHandshake(t *testing.T) {
+	t.Parallel()
+	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "server")
+	node := startWithProxyProtocol(t, "trusted_proxies: [127.0.0.1]",
+		fmt.Sprintf("tls: {cert_file: %q, key_file: %q}", certFile, keyFile))
+
+	socket, _ := nodetest.Dial(t, node, proxyHeader(t, 2, "203.0.113.7:4711"))
+	conn := tls.Client(socket, &tls.Config{InsecureSkipVerify: true})
+
+	const noSecondHeader = ""
+	expectClient(t, conn, noSecondHeader, "203.0.113.7")
+}
+
+// Otherwise, anybody could choose their address.
+func TestProxyHeaderOfAnUntrustedPeerIsRejected(t *testing.T) {
+	t.Parallel()
+	node := startWithProxyProtocol(t, "trusted_proxies: [192.0.2.1]")
+
+	conn, _ := nodetest.Dial(t, node, "") // from 127.0.0.1
+
+	expectClient(t, conn, proxyHeader(t, 1, "203.0.113.7:4711"), notServed)
 }

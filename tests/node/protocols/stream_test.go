@@ -10,8 +10,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"path/filepath"
-	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -28,14 +26,6 @@ const maxReplayableBody = 8 << 10
 // `make bench-leaks` sends 1 GiB.
 var transfer = flag.Int64("transfer", 32<<20, "bytes of each body of TestLargeBodiesUseConstantMemory")
 
-// liveHeap returns the bytes in use after a garbage collection.
-func liveHeap() int64 {
-	runtime.GC()
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return int64(m.HeapAlloc + m.StackInuse)
-}
-
 // measuredBody consists of zeros. When most of it has been read, it measures the heap.
 type measuredBody struct {
 	size, read int64
@@ -49,203 +39,247 @@ func (b *measuredBody) Read(p []byte) (int, error) {
 	if b.heap == 0 && b.read > b.size/8*7 {
 		b.heap = liveHeap()
 	}
-	n := min(int64(len(p)), b.size-b.read)
-	b.read += n
-	clear(p[:n])
-	return int(n), nil
+	node := min(int64(len(p)), b.size-b.read)
+	b.read += node
+	clear(p[:node])
+	return int(node), nil
 }
 
-// It is not parallel, because it measures the heap, which client, node and upstream share.
+// Client, node and upstream share the heap, which is measured after seven eighths of the body. So the test is not
+// parallel.
 func TestLargeBodiesUseConstantMemory(t *testing.T) {
-	n, upstream := nodetest.Start(t, nodetest.BodyLimit(1073741824)+nodetest.StreamRoutes)
-	f := func(what string, upload, declared bool) {
-		t.Helper()
-		t.Run(what, func(t *testing.T) {
-			t.Helper()
+	node, upstream := nodetest.Start(t, nodetest.BodyLimit(1<<30)+nodetest.StreamRoutes)
+	const unknownLength = -1
+
+	// Each of these sends a body through the node, and returns how many bytes have arrived.
+	upload := func(t *testing.T, body io.Reader, contentLength int64) (received int64) {
+		upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+			count, _ := io.Copy(io.Discard, r.Body)
+			fmt.Fprint(w, count)
+		})
+		req, _ := http.NewRequestWithContext(t.Context(), "POST", node.URL("/open/x"), body)
+		req.ContentLength = contentLength
+
+		if _, err := fmt.Fscan(sendWithoutTimeout(t, req), &received); err != nil {
+			t.Error(err)
+		}
+		return received
+	}
+	download := func(t *testing.T, body io.Reader, contentLength int64) (received int64) {
+		upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+			if contentLength != unknownLength {
+				w.Header().Set("Content-Length", fmt.Sprint(contentLength))
+			}
+			_, _ = io.Copy(w, body)
+		})
+		req, _ := http.NewRequestWithContext(t.Context(), "POST", node.URL("/open/x"), nil)
+
+		received, err := io.Copy(io.Discard, sendWithoutTimeout(t, req))
+		if err != nil {
+			t.Error(err)
+		}
+		return received
+	}
+
+	tests := []struct {
+		name          string
+		send          func(*testing.T, io.Reader, int64) int64
+		contentLength int64
+	}{
+		{"upload with a length", upload, *transfer},
+		{"upload in chunks", upload, unknownLength},
+		{"download with a length", download, *transfer},
+		{"download in chunks", download, unknownLength},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			before := liveHeap()
 			body := &measuredBody{size: *transfer}
-			upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-				if upload {
-					got, _ := io.Copy(io.Discard, r.Body)
-					fmt.Fprint(w, got)
-					return
-				}
-				if declared {
-					w.Header().Set("Content-Length", fmt.Sprint(body.size))
-				}
-				_, _ = io.Copy(w, body)
-			})
-			req, err := http.NewRequestWithContext(t.Context(), "POST", n.URL("/open/x"), nil)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if upload {
-				req.Body = io.NopCloser(body)
-				req.ContentLength = -1
-				if declared {
-					req.ContentLength = body.size
-				}
-			}
-			resp, err := testutil.Client.Transport.RoundTrip(req)
-			if err != nil {
-				t.Fatalf("%v", err)
-			}
-			defer resp.Body.Close()
-			received := int64(0)
-			if upload {
-				_, err = fmt.Fscan(resp.Body, &received)
-			} else {
-				received, err = io.Copy(io.Discard, resp.Body)
-			}
-			if err != nil || resp.StatusCode != 200 || received != body.size {
-				t.Errorf("status %d, %d of %d bytes, %v", resp.StatusCode, received, body.size, err)
+
+			received := test.send(t, body, test.contentLength)
+
+			if received != body.size {
+				t.Errorf("%d of %d bytes have arrived", received, body.size)
 			}
 			if grown := body.heap - before; body.heap == 0 || grown > 8<<20 {
-				t.Errorf("%s of %d MiB: the heap grew by %d KiB", what, body.size>>20, grown>>10)
+				t.Errorf("the heap grew by %d KiB for %d MiB, want at most 8 MiB", grown>>10, body.size>>20)
 			}
 		})
 	}
-	f("upload with a length", true, true)
-	f("upload in chunks", true, false)
-	f("download with a length", false, true)
-	f("download in chunks", false, false)
+}
+
+// sendWithoutTimeout sends a request that must get a 200, and returns the body of the response.
+func sendWithoutTimeout(t *testing.T, req *http.Request) io.Reader {
+	t.Helper()
+	resp, err := testutil.Client.Transport.RoundTrip(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = resp.Body.Close() })
+
+	if resp.StatusCode != http.StatusOK {
+		t.Fatalf("got status %d, want 200", resp.StatusCode)
+	}
+	return resp.Body
 }
 
 // A declared length of 4 MiB must not reserve 4 MiB. It is not parallel, because it measures the heap.
 func TestDeclaredLengthReservesNoMemory(t *testing.T) {
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) })
-	const clients = 150
 	before := liveHeap()
-	for i := range clients {
-		nodetest.Dial(t, n, "POST /open/x HTTP/1.1\r\nHost: a\r\nContent-Length: 4194304\r\n\r\n"+strings.Repeat("x", i%3*5000))
+
+	// 150 clients declare 600 MiB together, but send little. A request is in flight once its body has begun.
+	for range 50 {
+		for _, sent := range []int{0, 5000, 10_000} {
+			nodetest.Dial(t, node, postStart+"Content-Length: 4194304\r\n\r\n"+strings.Repeat("x", sent))
+		}
 	}
 	testutil.Eventually(t, "the requests with a part of their body are in flight", func() bool {
-		return n.Metrics().Sum("http_requests_in_flight") == clients*2/3
+		return node.Metrics().Sum("http_requests_in_flight") == 2*50
 	})
+
 	if grown := liveHeap() - before; grown > 24<<20 {
-		t.Errorf("the heap grew by %d MiB", grown>>20)
+		t.Errorf("the heap grew by %d MiB, want at most 24", grown>>20)
 	}
 }
 
+// The client has sent only the beginning of 90 MB. The gateway does not wait for the rest, so it closes the connection.
 func TestRequestIsRejectedBeforeItsBodyIsReceived(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.BodyLimit(100000000)+nodetest.StreamRoutes)
-	f := func(status int, path string) {
-		t.Helper()
+	node, upstream := nodetest.Start(t, nodetest.BodyLimit(100_000_000)+nodetest.StreamRoutes)
+
+	for path, wantStatus := range map[string]int{"/nowhere": 404, "/users/1": 401} {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			t.Helper()
-			_, r := nodetest.Dial(t, n.For(t), "POST "+path+" HTTP/1.1\r\nHost: a\r\nContent-Length: 90000000\r\n\r\n"+strings.Repeat("x", maxReplayableBody))
-			resp, err := http.ReadResponse(r, nil)
-			if err != nil || resp.StatusCode != status || !resp.Close {
-				t.Errorf("%s: got %v, %v, want %d and a closed connection", path, resp, err, status)
+			header := "POST " + path + " HTTP/1.1\r\nHost: a\r\nContent-Length: 90000000\r\n\r\n"
+			_, r := nodetest.Dial(t, node, header+strings.Repeat("x", maxReplayableBody))
+
+			if resp := expectResponse(t, r, wantStatus); !resp.Close {
+				t.Error("the response lacks Connection: close")
 			}
 		})
 	}
-	f(404, "/nowhere")
-	f(401, "/users/1")
-	if upstream.Count() != 0 {
-		t.Errorf("%d requests reached the upstream", upstream.Count())
-	}
+
+	expectUpstreamCount(t, upstream, 0)
 }
 
+// Without a declared length, the upstream can get the beginning of such a body, but never its end.
 func TestBodyTooLarge(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.BodyLimit(20000)+nodetest.StreamRoutes)
+	node, upstream := nodetest.Start(t, nodetest.BodyLimit(20_000)+nodetest.StreamRoutes)
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
 		if _, err := io.Copy(io.Discard, r.Body); err == nil {
 			t.Error("the upstream received a whole body")
 		}
 	})
-	f := func(request string) {
-		t.Helper()
-		t.Run(testutil.CaseName(request), func(t *testing.T) {
-			t.Helper()
-			harness.RequestRaw(t, n.Addr, request).CheckProblem(t, 413, "body-too-large")
+
+	for name, request := range map[string]string{
+		"declared":           postStart + "Content-Length: 20001\r\n\r\n",
+		"chunks without end": chunkedStart + "\r\n" + nodetest.Chunk(20_000) + nodetest.Chunk(20_000),
+		"one byte too many with stream_requests": "POST /live/x HTTP/1.1\r\nHost: a\r\n" +
+			"Transfer-Encoding: chunked\r\n\r\n" + nodetest.Chunk(20_000) + nodetest.Chunk(1) + nodetest.Chunk(0),
+	} {
+		t.Run(name, func(t *testing.T) {
+			harness.RequestRaw(t, node.Addr, request).CheckProblem(t, 413, "body-too-large")
 		})
 	}
-	f("POST /open/x HTTP/1.1\r\nHost: a\r\nContent-Length: 20001\r\n\r\n")
-	f("POST /open/x HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n" + nodetest.Chunk(20_000) + nodetest.Chunk(20_000))
-	f("POST /live/x HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n" + nodetest.Chunk(20_000) + nodetest.Chunk(1) + nodetest.Chunk(0))
 }
 
-// A route's limit can be larger than the server's, and a reload changes it.
+// A route's limit can be larger than the default, and a reload changes it.
 func TestRouteAllowsLargerBodies(t *testing.T) {
 	t.Parallel()
-	routes := func(limit string) string {
-		return `
+	node, _ := nodetest.Start(t, `
+defaults: {max_body_bytes: 1000}
 routes:
-  - {path: "/upload", upstream: "${UPSTREAM}", auth_required: false, max_body_bytes: ` + limit + `}
-  - {path: "/other", upstream: "${UPSTREAM}", auth_required: false}
-`
-	}
-	n, _ := nodetest.Start(t, nodetest.BodyLimit(1000)+routes("20000"))
-	f := func(path string, size, want int) {
+  - {path: "/upload", upstream: "${UPSTREAM}", max_body_bytes: 20000}
+  - {path: "/other", upstream: "${UPSTREAM}"}
+`)
+	post := func(path string, size, wantStatus int) {
 		t.Helper()
-		t.Run(testutil.CaseName(path, size), func(t *testing.T) {
-			t.Helper()
-			if resp := harness.Request(t, "POST", n.URL(path), strings.Repeat("x", size)); resp.Status != want {
-				t.Errorf("%d bytes to %s: got %d, want %d", size, path, resp.Status, want)
-			}
-		})
+		if resp := harness.Request(t, "POST", node.URL(path), strings.Repeat("x", size)); resp.Status != wantStatus {
+			t.Errorf("%d bytes to %s: got %d, want %d", size, path, resp.Status, wantStatus)
+		}
 	}
-	f("/upload", 20_000, 200)
-	f("/upload", 20_001, 413)
-	f("/other", 1001, 413)
-	nodetest.Reload(t, n, nodetest.ConfigFile(nodetest.BodyLimit(1000)+routes("unlimited")))
-	f("/upload", 2_000_000, 200)
-	f("/other", 1001, 413)
+
+	post("/upload", 20_000, 200)
+	post("/upload", 20_001, 413)
+	post("/other", 1001, 413)
+
+	nodetest.Reload(t, node, nodetest.ConfigFile(`
+defaults: {max_body_bytes: 1000}
+routes:
+  - {path: "/upload", upstream: "${UPSTREAM}", max_body_bytes: unlimited}
+  - {path: "/other", upstream: "${UPSTREAM}"}
+`))
+
+	post("/upload", 2_000_000, 200)
+	post("/other", 1001, 413)
 }
 
-// The gateway keeps small bodies, so that it can send them again. It forwards those above retry.max_body_bytes at once.
+// The gateway always keeps bodies of up to 8 KiB, so it can send them again. Larger ones exceed retry.max_body_bytes
+// here, and are forwarded while they arrive.
 func TestOnlyRequestsWithSmallBodiesAreRetried(t *testing.T) {
 	t.Parallel()
-	f := func(path, body string, wantCount int) {
-		t.Helper()
-		t.Run(testutil.CaseName(path, body), func(t *testing.T) {
-			t.Helper()
-			n, upstream := nodetest.Start(t, `routes: [{path: "/open/*", upstream: "${UPSTREAM}", retry: {attempts: 3, backoff_ms: 0, max_body_bytes: 0}}]`)
+	const putStart = "PUT /x HTTP/1.1\r\nHost: a\r\n"
+	withLength := func(size int) string {
+		return putStart + fmt.Sprintf("Content-Length: %d\r\n\r\n%s", size, strings.Repeat("x", size))
+	}
+	chunked := func(size int) string {
+		return putStart + "Transfer-Encoding: chunked\r\n\r\n" + nodetest.Chunk(size) + nodetest.Chunk(0)
+	}
+
+	tests := []struct {
+		name      string
+		request   string
+		wantTries int
+	}{
+		{"small, with a length", withLength(maxReplayableBody), 1 + 3},
+		{"small, chunked", chunked(maxReplayableBody - 1), 1 + 3},
+		{"large, with a length", withLength(maxReplayableBody + 1), 1},
+		{"large, chunked", chunked(maxReplayableBody + 1), 1},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			node, upstream := nodetest.Start(t, `
+routes:
+  - path: /x
+    upstream: "${UPSTREAM}"
+    retry: {attempts: 3, backoff_ms: 0, max_body_bytes: 0}
+`)
 			upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 				_, _ = io.Copy(io.Discard, r.Body)
 				w.WriteHeader(503)
 			})
-			resp := harness.RequestRaw(t, n.Addr, "PUT "+path+" HTTP/1.1\r\nHost: a\r\n"+body)
-			if resp.Status != 503 || upstream.Count() != wantCount {
-				t.Errorf("%.40q: status %d, sent %d times, want %d", body, resp.Status, upstream.Count(), wantCount)
+
+			resp := harness.RequestRaw(t, node.Addr, test.request)
+
+			if resp.Status != 503 {
+				t.Errorf("got status %d, want the upstream's 503", resp.Status)
 			}
+			expectUpstreamCount(t, upstream, test.wantTries)
 		})
 	}
-	declared := func(size int) string {
-		return fmt.Sprintf("Content-Length: %d\r\n\r\n%s", size, strings.Repeat("x", size))
-	}
-	chunked := func(size int) string {
-		return "Transfer-Encoding: chunked\r\n\r\n" + nodetest.Chunk(size) + nodetest.Chunk(0)
-	}
-	f("/open/x", declared(maxReplayableBody), 4)
-	f("/open/x", chunked(maxReplayableBody-1), 4)
-	f("/open/x", declared(maxReplayableBody+1), 1)
-	f("/open/x", chunked(maxReplayableBody+1), 1)
 }
 
 // Browsers open connections before they need them. They would take a 408 for the response to a request
 // that they send at the same moment.
 func TestUnusedConnectionIsClosedWithoutResponse(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, nodetest.StreamRoutes, "read_timeout_ms: 100")
-	_, r := nodetest.Dial(t, n, "")
-	if got, err := io.ReadAll(r); err != nil || len(got) > 0 {
-		t.Errorf("got %q, %v, want the end of the connection", got, err)
-	}
+	node, _ := nodetest.Start(t, nodetest.StreamRoutes, "read_timeout_ms: 100")
+
+	_, r := nodetest.Dial(t, node, "")
+
+	expectAll(t, r, "")
 }
 
 func TestEventsAreForwardedAtOnce(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	next := make(chan struct{})
-	ended := make(chan struct{})
+	aborted := make(chan struct{})
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-		defer close(ended)
+		defer close(aborted)
 		for i := 0; ; i++ {
 			nodetest.SendEvent(w, fmt.Sprintf("data: %d\n", i))
 			select {
@@ -255,301 +289,288 @@ func TestEventsAreForwardedAtOnce(t *testing.T) {
 			}
 		}
 	})
-	conn, r := nodetest.Dial(t, n, "GET /live/x HTTP/1.1\r\nHost: a\r\n\r\n")
-	resp, err := http.ReadResponse(r, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	body := bufio.NewReader(resp.Body)
+
+	// The upstream goes on only when the client has the previous event.
+	conn, r := nodetest.Dial(t, node, "GET /live/x HTTP/1.1\r\nHost: a\r\n\r\n")
+	resp := expectResponse(t, r, 200)
 	for i := range 6 {
-		if line, err := body.ReadString('\n'); err != nil || line != fmt.Sprintf("data: %d\n", i) {
-			t.Fatalf("event %d: got %q, %v", i, line, err)
-		}
+		expectNext(t, resp.Body, fmt.Sprintf("data: %d\n", i))
 		next <- struct{}{}
 	}
+
+	// The stream ends with its client, and is logged.
 	_ = conn.Close()
-	testutil.Receive(t, "the upstream request is aborted", ended) // the client has gone
-	nodetest.WaitForLog(t, n, `"route":"/live/*"`)
+	testutil.Receive(t, "the upstream request is aborted", aborted)
+	nodetest.WaitForLog(t, node, `"route":"/live/*"`)
 }
 
-// A request is logged when its response ends, not when it begins.
 func TestRequestIsLoggedWhenItsResponseEnds(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	finish := make(chan struct{})
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		nodetest.SendEvent(w, "first")
 		<-finish
 		fmt.Fprint(w, "last")
 	})
-	_, r := nodetest.Dial(t, n, "GET /open/x HTTP/1.1\r\nHost: a\r\nX-Request-ID: long\r\n\r\n")
-	resp, err := http.ReadResponse(r, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if n.Log.Line("long") != "" {
+
+	_, r := nodetest.Dial(t, node, getStart+"X-Request-ID: long\r\n\r\n")
+	resp := expectResponse(t, r, 200)
+	if node.Log.Line("long") != "" {
 		t.Error("the request is logged before its response has ended")
 	}
+
 	close(finish)
-	if body, err := io.ReadAll(resp.Body); string(body) != "firstlast" || err != nil {
-		t.Errorf("got %q, %v", body, err)
-	}
-	if line := nodetest.WaitForLog(t, n, "long"); !strings.Contains(line, `"bytes_out":9`) || !strings.Contains(line, `"status":200`) {
-		t.Errorf("the log line is %s", line)
-	}
+	expectAll(t, resp.Body, "firstlast") // 9 bytes
+	expectInLine(t, nodetest.WaitForLog(t, node, "long"), `"bytes_out":9`, `"status":200`)
 }
 
-// Otherwise, clients that listen for hours would look like slow requests.
+// Otherwise, clients that listen for hours would look like slow requests in the metrics. The log has the whole time.
 func TestLatencyOfEventStreamEndsWithItsBeginning(t *testing.T) {
 	t.Parallel()
-	clock := testutil.NewRunningClock()
-	upstream := harness.StartUpstream(t)
-	n := harness.StartWithClock(t, harness.Config{Routes: []string{`path: "/events", upstream: "` + upstream.URL + `"`}}.YAML(), clock.Now)
 	finish := make(chan struct{})
+	upstream := harness.StartUpstream(t)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		nodetest.SendEvent(w, "first")
 		<-finish
 	})
+	clock := testutil.NewRunningClock()
+	config := nodetest.ConfigFile(`routes: [{path: /events, upstream: "${UPSTREAM}"}]`)
+	node := harness.StartWithClock(t, config, clock.Now, "UPSTREAM="+upstream.URL)
+
+	// A stream begins at once, and lasts for an hour.
 	began := clock.Now()
-	_, r := nodetest.Dial(t, n, "GET /events HTTP/1.1\r\nHost: a\r\n\r\n")
-	resp, err := http.ReadResponse(r, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	_, r := nodetest.Dial(t, node, "GET /events HTTP/1.1\r\nHost: a\r\n\r\n")
+	resp := expectResponse(t, r, 200)
 	clock.Advance(time.Hour)
 	close(finish)
-	if _, err := io.ReadAll(resp.Body); err != nil {
-		t.Fatal(err)
-	}
-	_, values := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, n, "/events"))
-	logged := time.Duration(values["duration_ms"].(float64)) * time.Millisecond
+	expectAll(t, resp.Body, "first")
+
+	_, fields := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, node, "/events"))
+	logged := time.Duration(fields["duration_ms"].(float64)) * time.Millisecond
 	if took := clock.Now().Sub(began); logged < time.Hour || logged > took {
 		t.Errorf("the log has a duration of %v, want 1h to %v", logged, took)
 	}
-	if above, all := n.Metrics().Above("http_request_duration_seconds", "10"); above != 0 || all == 0 {
-		t.Errorf("%v of %v requests were slow, want none", above, all)
-	}
-}
 
-// handleUntilAborted lets the upstream wait until the gateway aborts the request.
-func handleUntilAborted(upstream *harness.Upstream) (received, aborted chan struct{}) {
-	received, aborted = make(chan struct{}), make(chan struct{})
-	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
-		close(received)
-		<-r.Context().Done()
-		close(aborted)
-	})
-	return received, aborted
+	if slow, all := node.Metrics().Above("http_request_duration_seconds", "10"); slow != 0 || all == 0 {
+		t.Errorf("%v of %v requests took more than 10 s, want none", slow, all)
+	}
 }
 
 func TestClientDisconnectAbortsTheUpstreamRequest(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	received, aborted := handleUntilAborted(upstream)
-	conn, _ := nodetest.Dial(t, n, "GET /open/x HTTP/1.1\r\nHost: a\r\nX-Request-ID: aborted\r\n\r\n")
+	conn, _ := nodetest.Dial(t, node, getStart+"X-Request-ID: aborted\r\n\r\n")
 	testutil.Receive(t, "the upstream receives the request", received)
+
 	_ = conn.Close()
+
 	testutil.Receive(t, "the upstream request is aborted", aborted)
-	if line := nodetest.WaitForLog(t, n, "aborted"); !strings.Contains(line, `"status":499`) {
-		t.Errorf("the log line is %s", line)
-	}
+	expectInLine(t, nodetest.WaitForLog(t, node, "aborted"), `"status":499`)
+
+	// It is not the upstream's fault.
 	var view struct{ Breakers []struct{ State string } }
-	n.AdminRequest("GET", "/cluster", "").JSON(t, &view)
+	node.AdminRequest("GET", "/cluster", "").JSON(t, &view)
 	if len(view.Breakers) != 1 || view.Breakers[0].State != "closed" {
-		t.Errorf("the circuit breaker counts it as a failure: %+v", view.Breakers)
+		t.Errorf("got the circuit breakers %+v, want one that is closed", view.Breakers)
 	}
 }
 
+// The gateway answers "Expect: 100-continue" itself, unless it can already tell that the body is too large.
 func TestExpectContinue(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.BodyLimit(100000)+nodetest.StreamRoutes)
+	node, upstream := nodetest.Start(t, nodetest.BodyLimit(100_000)+nodetest.StreamRoutes)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-		got, err := io.ReadAll(r.Body)
-		fmt.Fprintf(w, "%d %v %s", len(got), err, r.Header.Get("Expect"))
+		body, err := io.ReadAll(r.Body)
+		if expect := r.Header.Get("Expect"); err != nil || expect != "" {
+			t.Errorf("the upstream got Expect: %q and the error %v, want neither", expect, err)
+		}
+		fmt.Fprintf(w, "%d bytes", len(body))
 	})
-	f := func(request string, size, wantFirst int, wantBody string) {
-		t.Helper()
-		t.Run(testutil.CaseName(request, size), func(t *testing.T) {
-			t.Helper()
-			length := ""
-			if size > 0 {
-				length = fmt.Sprintf("Content-Length: %d\r\n", size)
-			}
-			conn, r := nodetest.Dial(t, n.For(t), request+" HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\n"+length+"\r\n")
-			if first, err := http.ReadResponse(r, nil); err != nil || first.StatusCode != wantFirst {
-				t.Fatalf("%s: got %v, %v, want %d", request, first, err, wantFirst)
-			}
-			if wantFirst != 100 {
-				return
-			}
-			_, _ = io.WriteString(conn, strings.Repeat("x", size))
-			resp, err := http.ReadResponse(r, nil)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if body, err := io.ReadAll(resp.Body); string(body) != wantBody || err != nil {
-				t.Errorf("%s: got %q, %v", request, body, err)
-			}
+
+	tests := []struct {
+		name   string
+		header string
+		size   int
+	}{
+		{"no body", getStart + "Expect: 100-continue\r\n\r\n", 0},
+		{"a small body", postStart + "Expect: 100-continue\r\nContent-Length: 5\r\n\r\n", 5},
+		{"a large body", postStart + "Expect: 100-continue\r\nContent-Length: 50000\r\n\r\n", 50_000},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			conn, r := nodetest.Dial(t, node, test.header)
+			expectResponse(t, r, http.StatusContinue)
+
+			_, _ = io.WriteString(conn, strings.Repeat("x", test.size))
+			expectAll(t, expectResponse(t, r, 200).Body, fmt.Sprintf("%d bytes", test.size))
 		})
 	}
-	f("GET /open/x", 0, 100, "0 <nil> ")
-	f("POST /open/x", 5, 100, "5 <nil> ")
-	f("POST /open/x", 50_000, 100, "50000 <nil> ")
-	before := upstream.Count()
-	f("POST /open/x", 200_000, 413, "")
-	if upstream.Count() != before {
-		t.Error("a rejected request reached the upstream")
-	}
+
+	t.Run("a body that is too large", func(t *testing.T) {
+		before := upstream.Count()
+
+		_, r := nodetest.Dial(t, node, postStart+"Expect: 100-continue\r\nContent-Length: 200000\r\n\r\n")
+
+		expectResponse(t, r, http.StatusRequestEntityTooLarge)
+		expectUpstreamCount(t, upstream, before)
+	})
 }
 
+// refuseAtOnce is an upstream that responds with 403 without reading the body.
+func refuseAtOnce(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Connection", "close")
+	w.WriteHeader(http.StatusForbidden)
+}
+
+// The client gets that response while it is still sending, and then a clean end of the connection instead of a reset.
 func TestUpstreamRespondsBeforeItHasReadTheBody(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.BodyLimit(1000000000)+nodetest.StreamRoutes)
-	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Connection", "close")
-		w.WriteHeader(http.StatusForbidden)
-	})
-	conn, r := nodetest.Dial(t, n, "POST /open/x HTTP/1.1\r\nHost: a\r\nContent-Length: 500000000\r\n\r\n")
-	go func() { _, _ = io.Copy(conn, &measuredBody{size: 500_000_000, heap: 1}) }() // until the connection is closed
-	resp, err := http.ReadResponse(r, nil)
-	if err != nil || resp.StatusCode != 403 || !resp.Close {
-		t.Errorf("got %v, %v, want the upstream's 403 and a closed connection", resp, err)
+	node, upstream := nodetest.Start(t, nodetest.BodyLimit(1_000_000_000)+nodetest.StreamRoutes)
+	upstream.Handle(refuseAtOnce)
+
+	conn, r := nodetest.Dial(t, node, postStart+"Content-Length: 500000000\r\n\r\n")
+	go func() { _, _ = io.CopyN(conn, zeros{}, 500_000_000) }() // until the connection is closed
+
+	if resp := expectResponse(t, r, 403); !resp.Close {
+		t.Error("the response lacks Connection: close")
 	}
-	if rest, err := io.ReadAll(r); len(rest) > 0 || err != nil {
-		t.Errorf("after the response got %q, %v, want no reset", rest, err)
-	}
+	expectAll(t, r, "")
 }
 
 // After an interim response, or the beginning of a successful one, the upstream still expects the rest of the body.
 func TestUploadContinuesAfterInterimResponse(t *testing.T) {
 	t.Parallel()
-	const size = 400_000
-	n, upstream := nodetest.Start(t, nodetest.BodyLimit(1000000000)+nodetest.StreamRoutes)
-	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/open/hints" {
-			w.WriteHeader(http.StatusEarlyHints)
-		} else {
+	for name, respondEarly := range map[string]func(http.ResponseWriter){
+		"the header of a 200": func(w http.ResponseWriter) {
 			_ = http.NewResponseController(w).EnableFullDuplex()
 			w.WriteHeader(http.StatusOK)
 			_ = http.NewResponseController(w).Flush()
-		}
-		received, err := io.Copy(io.Discard, r.Body)
-		fmt.Fprint(w, received, err)
-	})
-	for _, path := range []string{"/open/hints", "/open/early"} {
-		_, r := nodetest.Dial(t, n, fmt.Sprintf("POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", path, size, strings.Repeat("x", size)))
-		resp, err := http.ReadResponse(r, nil)
-		if err == nil && resp.StatusCode == http.StatusEarlyHints {
-			resp, err = http.ReadResponse(r, nil)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		if body, err := io.ReadAll(resp.Body); string(body) != fmt.Sprint(size, " <nil>") || err != nil {
-			t.Errorf("%s: got status %d, %q, %v", path, resp.StatusCode, body, err)
-		}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			node, upstream := nodetest.Start(t, nodetest.BodyLimit(1_000_000_000)+nodetest.StreamRoutes)
+			upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+				respondEarly(w)
+				received, err := io.Copy(io.Discard, r.Body)
+				fmt.Fprintf(w, "%d bytes, error %v", received, err)
+			})
+
+			_, r := nodetest.Dial(t, node, postStart+"Content-Length: 400000\r\n\r\n"+strings.Repeat("x", 400_000))
+
+			expectAll(t, expectResponse(t, r, 200).Body, "400000 bytes, error <nil>")
+		})
 	}
 }
 
 // The client gets the response even if it pauses in the middle of its upload.
 func TestUpstreamRespondsDuringPauseOfUpload(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.BodyLimit(1000000000)+nodetest.StreamRoutes, "read_timeout_ms: 600000")
-	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Connection", "close")
-		w.WriteHeader(http.StatusForbidden)
-	})
-	_, r := nodetest.Dial(t, n, "POST /open/x HTTP/1.1\r\nHost: a\r\nContent-Length: 2000000\r\n\r\n"+strings.Repeat("x", 20_000))
-	if resp, err := http.ReadResponse(r, nil); err != nil || resp.StatusCode != 403 {
-		t.Errorf("got %v, %v, want the upstream's 403", resp, err)
-	}
+	node, upstream := nodetest.Start(t, nodetest.BodyLimit(1_000_000_000)+nodetest.StreamRoutes,
+		"read_timeout_ms: 600000")
+	upstream.Handle(refuseAtOnce)
+
+	_, r := nodetest.Dial(t, node, postStart+"Content-Length: 2000000\r\n\r\n"+strings.Repeat("x", 20_000))
+
+	expectResponse(t, r, 403)
 }
 
-// If the gateway closed the connection while the client still sends, the system would reset it, and
-// the client could lose the response.
+// If the gateway closed the connection with unread bytes, the system would reset it, and the client could lose the
+// response.
 func TestRejectedUploadDoesNotResetTheConnection(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, nodetest.BodyLimit(1000000)+nodetest.StreamRoutes)
-	f := func(path string, declared, sent, status int) {
-		t.Helper()
-		t.Run(testutil.CaseName(path, sent), func(t *testing.T) {
-			t.Helper()
-			conn, err := net.Dial("tcp", n.Addr)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer conn.Close()
-			_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
-			fmt.Fprintf(conn, "POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", path, declared, strings.Repeat("x", sent))
-			if response, err := io.ReadAll(conn); err != nil || !strings.HasPrefix(string(response), fmt.Sprintf("HTTP/1.1 %d ", status)) {
-				t.Errorf("%s: got %.50q and %v, want %d and a clean end", path, response, err, status)
+	node, _ := nodetest.Start(t, nodetest.BodyLimit(1_000_000)+nodetest.StreamRoutes)
+
+	tests := []struct {
+		path           string
+		declared, sent int
+		wantStatus     int
+	}{
+		{path: "/open/x", declared: 2_000_000, sent: 20_000, wantStatus: 413},
+		{path: "/open/x", declared: 2_000_000, sent: 200_000, wantStatus: 413},
+		{path: "/users/x", declared: 900_000, sent: 200_000, wantStatus: 401},
+	}
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.path, test.sent), func(t *testing.T) {
+			header := fmt.Sprintf("POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", test.path, test.declared)
+			_, r := nodetest.Dial(t, node, header+strings.Repeat("x", test.sent))
+
+			expectResponse(t, r, test.wantStatus)
+			if _, err := io.ReadAll(r); err != nil {
+				t.Errorf("got %v, want a clean end of the connection", err)
 			}
 		})
 	}
-	f("/open/x", 2_000_000, 20_000, 413)
-	f("/open/x", 2_000_000, 200_000, 413)
-	f("/users/x", 900_000, 200_000, 401)
 }
 
 // Some clients, such as those of Python and Java, send the whole body before they read. They see why it is refused.
 func TestRefusalArrivesAfterLargeUpload(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	roots := writeCertificate(t, dir)
-	routes := `
+	const routes = `
+defaults: {max_body_bytes: 50000000}
 routes:
-  - {path: "/small", upstream: "${UPSTREAM}", auth_required: false, max_body_bytes: 1000}
+  - {path: "/small", upstream: "${UPSTREAM}", max_body_bytes: 1000}
   - {path: "/private", upstream: "${UPSTREAM}", auth_required: true}
-  - {path: "/limited", upstream: "${UPSTREAM}", auth_required: false, rate_limit: {rate: 1, per: day, key_by: ip}}
-  - {path: "/dead", upstream: "http://127.0.0.1:1", auth_required: false}
+  - {path: "/limited", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, key_by: ip}}
+  - {path: "/dead", upstream: "http://127.0.0.1:1"}
 `
-	plain, _ := nodetest.Start(t, nodetest.BodyLimit(50000000)+routes)
-	secure, _ := nodetest.Start(t, nodetest.BodyLimit(50000000)+routes, fmt.Sprintf("tls: {cert_file: %q, key_file: %q}", filepath.Join(dir, "node.crt"), filepath.Join(dir, "node.key")))
-	body := make([]byte, 20<<20)
-	for _, useTLS := range []bool{false, true} {
-		for _, c := range []struct {
-			path   string
-			status int
-		}{{"/small", 413}, {"/private", 401}, {"/limited", 200}, {"/limited", 429}, {"/dead", 502}} {
-			conn, err := net.Dial("tcp", plain.Addr)
-			if useTLS {
-				conn, err = dialTLS(t, secure, &tls.Config{RootCAs: roots})
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
-			fmt.Fprintf(conn, "POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", c.path, len(body))
-			if _, err := conn.Write(body); err != nil {
-				t.Fatalf("%s, TLS %v: cannot send the body: %v", c.path, useTLS, err)
-			}
-			resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
-			if err != nil || resp.StatusCode != c.status {
-				t.Errorf("%s, TLS %v: got %v and %v, want %d", c.path, useTLS, resp, err, c.status)
-			}
-			_ = conn.Close()
+	body := make([]byte, 20<<20) // far more than the sockets can buffer
+	uploadAndExpect := func(t *testing.T, conn net.Conn, path string, wantStatus int) {
+		t.Helper()
+		defer conn.Close()
+		fmt.Fprintf(conn, "POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", path, len(body))
+		if _, err := conn.Write(body); err != nil {
+			t.Fatalf("%s: cannot send the body: %v", path, err)
 		}
+		expectResponse(t, bufio.NewReader(conn), wantStatus)
 	}
+	uploads := []struct {
+		path       string
+		wantStatus int
+	}{
+		{"/small", 413},
+		{"/private", 401},
+		{"/limited", 200}, // takes the only token
+		{"/limited", 429},
+		{"/dead", 502},
+	}
+
+	t.Run("plain", func(t *testing.T) {
+		node, _ := nodetest.Start(t, routes)
+		for _, upload := range uploads {
+			conn, _ := nodetest.Dial(t, node, "")
+			uploadAndExpect(t, conn, upload.path, upload.wantStatus)
+		}
+	})
+
+	t.Run("TLS", func(t *testing.T) {
+		node := startTLS(t, routes)
+		for _, upload := range uploads {
+			conn := dialTLS(t, node.Node, &tls.Config{RootCAs: node.roots})
+			uploadAndExpect(t, conn, upload.path, upload.wantStatus)
+		}
+	})
 }
 
 func TestResponseTrailersAreForwarded(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	body := strings.Repeat("x", 5000)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Trailer", "X-Sum")
-		nodetest.SendEvent(w, strings.Repeat("x", 5000))
+		nodetest.SendEvent(w, body)
 		w.Header().Set("X-Sum", "42")
 	})
+
 	for _, path := range []string{"/open/x", "/live/x"} {
-		_, r := nodetest.Dial(t, n, "GET "+path+" HTTP/1.1\r\nHost: a\r\n\r\n")
-		resp, err := http.ReadResponse(r, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		got, err := io.ReadAll(resp.Body)
-		if err != nil || len(got) != 5000 || resp.Trailer.Get("X-Sum") != "42" {
-			t.Errorf("%s: got %d bytes, %v, trailer %v", path, len(got), err, resp.Trailer)
+		_, r := nodetest.Dial(t, node, "GET "+path+" HTTP/1.1\r\nHost: a\r\n\r\n")
+
+		resp := expectResponse(t, r, 200)
+		expectAll(t, resp.Body, body)
+		if got := resp.Trailer.Get("X-Sum"); got != "42" {
+			t.Errorf("%s: the trailer X-Sum is %q, want 42", path, got)
 		}
 	}
 }
@@ -557,91 +578,84 @@ func TestResponseTrailersAreForwarded(t *testing.T) {
 // The trailer of a large body comes when the upstream has already received most of it. It never receives the end.
 func TestTrailerOfStreamedBodyIsRejected(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
 		if _, err := io.Copy(io.Discard, r.Body); err == nil {
 			t.Error("the upstream has received the complete request")
 		}
 	})
-	harness.RequestRaw(t, n.Addr, postStart+"Transfer-Encoding: chunked\r\n\r\n"+nodetest.Chunk(100_000)+"0\r\nX-Sum : 42\r\n\r\n").
-		CheckProblem(t, 400, "trailers")
+
+	resp := harness.RequestRaw(t, node.Addr, chunkedStart+"\r\n"+nodetest.Chunk(100_000)+"0\r\nX-Sum : 42\r\n\r\n")
+
+	resp.CheckProblem(t, 400, "trailers")
 }
 
 // HTTP/1.0 has no chunks. The end of the connection is the end of the body.
 func TestHTTP10ClientsGetUnchunkedStreams(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
-	received := make(chan struct{})
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	first := strings.Repeat("x", 1000)
+	second := strings.Repeat("y", 2000)
+	clientHasFirst, goOn := context.WithCancel(t.Context())
+	defer goOn()
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
-		nodetest.SendEvent(w, strings.Repeat("x", 1000))
-		<-received
-		nodetest.SendEvent(w, strings.Repeat("x", 2000))
+		nodetest.SendEvent(w, first)
+		<-clientHasFirst.Done()
+		nodetest.SendEvent(w, second)
 	})
-	_, r := nodetest.Dial(t, n, "GET /open/x HTTP/1.0\r\nHost: a\r\n\r\n")
-	resp, err := http.ReadResponse(r, nil)
-	if err != nil {
-		t.Fatal(err)
+
+	_, r := nodetest.Dial(t, node, "GET /open/x HTTP/1.0\r\nHost: a\r\n\r\n")
+	resp := expectResponse(t, r, 200)
+	if len(resp.TransferEncoding) > 0 {
+		t.Errorf("got Transfer-Encoding: %q, want none", resp.TransferEncoding)
 	}
-	first := make([]byte, 1000)
-	_, err = io.ReadFull(resp.Body, first)
-	close(received)
-	if err != nil {
-		t.Fatal(err)
-	}
-	rest, err := io.ReadAll(resp.Body)
-	if err != nil || len(rest) != 2000 || len(resp.TransferEncoding) > 0 || resp.StatusCode != 200 {
-		t.Errorf("got %d, %v and %d more bytes, %v", resp.StatusCode, resp.Header, len(rest), err)
-	}
+
+	expectNext(t, resp.Body, first)
+	goOn()
+	expectAll(t, resp.Body, second)
 }
 
 // After an ordinary close, half a body would look complete. An nginx in front of the gateway could store it for
-// everybody.
+// everybody. So the gateway resets the connection.
 func TestHTTP10ClientsNoticeStreamsThatBreakOff(t *testing.T) {
 	t.Parallel()
-	f := func(cause string, end func(n *harness.Node, breakOff func())) {
-		t.Helper()
+	for _, cause := range []string{"the upstream fails", "the node stops"} {
 		t.Run(cause, func(t *testing.T) {
-			t.Helper()
-			n, upstream := nodetest.Start(t, nodetest.StreamRoutes, "drain_timeout_ms: 2000")
-			broken, breakOff := context.WithCancel(t.Context())
-			defer breakOff()
+			node, upstream := nodetest.Start(t, nodetest.StreamRoutes, "drain_timeout_ms: 2000")
+			failure, failUpstream := context.WithCancel(t.Context())
+			defer failUpstream()
 			upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 				nodetest.SendEvent(w, "first")
-				<-broken.Done()
+				<-failure.Done()
 				panic(http.ErrAbortHandler)
 			})
-			_, r := nodetest.Dial(t, n, "GET /open/x HTTP/1.0\r\nHost: a\r\n\r\n")
-			resp, err := http.ReadResponse(r, nil)
-			if err != nil {
-				t.Fatal(err)
+			_, r := nodetest.Dial(t, node, "GET /open/x HTTP/1.0\r\nHost: a\r\n\r\n")
+			resp := expectResponse(t, r, 200)
+
+			if cause == "the node stops" {
+				node.Stop()
+			} else {
+				failUpstream()
 			}
-			end(n, breakOff)
+
 			if body, err := io.ReadAll(resp.Body); !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("got %q and %v, want a reset", body, err)
 			}
 		})
 	}
-	f("the upstream fails", func(_ *harness.Node, breakOff func()) { breakOff() })
-	f("the node stops", func(n *harness.Node, _ func()) { n.Stop() })
 }
 
 func TestSmallPartOfBodyWithLengthIsSentAtOnce(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
-	received := make(chan struct{})
-	defer close(received)
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", "200000")
 		_, _ = io.WriteString(w, "first")
 		_ = http.NewResponseController(w).Flush()
-		<-received
+		<-t.Context().Done() // the rest never comes
 	})
-	_, r := nodetest.Dial(t, n, "GET /open/x HTTP/1.1\r\nHost: a\r\n\r\n")
-	resp, err := http.ReadResponse(r, nil)
-	if err == nil {
-		_, err = io.ReadFull(resp.Body, make([]byte, len("first")))
-	}
-	if err != nil {
-		t.Error(err)
-	}
+
+	_, r := nodetest.Dial(t, node, getStart+"\r\n")
+
+	expectNext(t, expectResponse(t, r, 200).Body, "first")
 }

@@ -31,119 +31,155 @@ func writeCertificate(t *testing.T, dir string) *x509.CertPool {
 	return roots
 }
 
-// startTLS starts a node whose data port uses TLS, with a certificate in dir.
-func startTLS(t *testing.T) (n *harness.Node, upstream *harness.Upstream, roots *x509.CertPool, dir string) {
+// tlsNode is a node whose data port uses TLS.
+type tlsNode struct {
+	*harness.Node
+
+	upstream *harness.Upstream
+	dir      string         // has node.crt and node.key
+	roots    *x509.CertPool // for its clients
+}
+
+// startTLS starts a node with a new certificate.
+func startTLS(t *testing.T, routes string) tlsNode {
 	t.Helper()
-	dir = t.TempDir()
+	dir := t.TempDir()
+	roots := writeCertificate(t, dir)
 	certFile := filepath.Join(dir, "node.crt")
 	keyFile := filepath.Join(dir, "node.key")
-	roots = writeCertificate(t, dir)
-	n, upstream = nodetest.Start(t, nodetest.StreamRoutes, fmt.Sprintf("tls: {cert_file: %q, key_file: %q}", certFile, keyFile))
-	return n, upstream, roots, dir
+
+	node, upstream := nodetest.Start(t, routes, fmt.Sprintf("tls: {cert_file: %q, key_file: %q}", certFile, keyFile))
+	return tlsNode{Node: node, upstream: upstream, dir: dir, roots: roots}
 }
 
-func dialTLS(t *testing.T, n *harness.Node, config *tls.Config) (*tls.Conn, error) {
+// tryTLS opens a connection to the data port, which is closed when the test ends.
+func tryTLS(t *testing.T, node *harness.Node, config *tls.Config) (*tls.Conn, error) {
 	t.Helper()
 	config.ServerName = "127.0.0.1"
-	conn, err := tls.Dial("tcp", n.Addr, config)
-	if err == nil {
-		t.Cleanup(func() { _ = conn.Close() })
-		_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
+	conn, err := tls.Dial("tcp", node.Addr, config)
+	if err != nil {
+		return nil, err
 	}
-	return conn, err
+
+	t.Cleanup(func() { _ = conn.Close() })
+	_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
+	return conn, nil
 }
 
-func TestTLS(t *testing.T) {
-	t.Parallel()
-	n, upstream, roots, dir := startTLS(t)
-	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get("X-Forwarded-Proto") != "https" || r.Header.Get("X-Forwarded-Port") != "443" {
-			t.Errorf("the upstream received %v", r.Header)
-		}
-	})
-	get := func(conn net.Conn) {
-		t.Helper()
-		fmt.Fprintf(conn, "GET /open/x HTTP/1.1\r\nHost: a\r\n\r\n")
-		resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
-		if err != nil || resp.StatusCode != 200 {
-			t.Fatalf("got %v, %v", resp, err)
-		}
-	}
-	old, err := dialTLS(t, n, &tls.Config{RootCAs: roots, NextProtos: []string{"http/1.1"}})
+// dialTLS is [tryTLS] for a handshake that must succeed.
+func dialTLS(t *testing.T, node *harness.Node, config *tls.Config) *tls.Conn {
+	t.Helper()
+	conn, err := tryTLS(t, node, config)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := old.ConnectionState().NegotiatedProtocol; got != "http/1.1" {
-		t.Errorf("ALPN chose %q", got)
-	}
-	get(old)
-	if _, err := dialTLS(t, n, &tls.Config{RootCAs: roots, MaxVersion: tls.VersionTLS11}); err == nil {
-		t.Error("TLS 1.1 is accepted")
-	}
-	upstream.Handle(nil)
-	if resp := nodetest.SendHTTP2(t, nodetest.HTTP2Client(t, &tls.Config{RootCAs: roots}), "GET", "https://"+n.Addr+"/open/x", nil); resp.Status != 200 {
-		t.Errorf("over HTTP/2: got %+v", resp)
-	}
-
-	// New connections get a renewed certificate. Open ones continue.
-	keyFile := filepath.Join(dir, "node.key")
-	renewed := writeCertificate(t, dir)
-	later := time.Now().Add(time.Minute)
-	_ = os.Chtimes(keyFile, later, later)
-	testutil.Eventually(t, "the new certificate is used", func() bool {
-		conn, err := dialTLS(t, n, &tls.Config{RootCAs: renewed})
-		if err == nil {
-			get(conn)
-		}
-		return err == nil
-	})
-	get(old)
-	nodetest.WaitForLog(t, n, "certificate reloaded")
+	return conn
 }
 
+// expectServed sends a GET request over an open connection. It must get a 200, and the body is discarded.
+func expectServed(t *testing.T, conn net.Conn, path string) {
+	t.Helper()
+	fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: a\r\n\r\n", path)
+	_, _ = io.Copy(io.Discard, expectResponse(t, bufio.NewReader(conn), 200).Body)
+}
+
+func TestTLSPortServesBothProtocolsButNoOldTLS(t *testing.T) {
+	t.Parallel()
+	node := startTLS(t, nodetest.StreamRoutes)
+
+	t.Run("HTTP1", func(t *testing.T) {
+		node.upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
+			expectHeaders(t, r.Header, map[string]string{"X-Forwarded-Proto": "https", "X-Forwarded-Port": "443"})
+		})
+		defer node.upstream.Handle(nil)
+
+		conn := dialTLS(t, node.Node, &tls.Config{RootCAs: node.roots, NextProtos: []string{"http/1.1"}})
+
+		if got := conn.ConnectionState().NegotiatedProtocol; got != "http/1.1" {
+			t.Errorf("ALPN chose %q, want http/1.1", got)
+		}
+		expectServed(t, conn, "/open/x")
+	})
+
+	t.Run("HTTP2", func(t *testing.T) {
+		client := nodetest.HTTP2Client(t, &tls.Config{RootCAs: node.roots})
+
+		if resp := getOverHTTP2(t, client, "https://"+node.Addr+"/open/x"); resp.Status != 200 {
+			t.Errorf("got %+v, want status 200", resp)
+		}
+	})
+
+	t.Run("TLS 1.1", func(t *testing.T) {
+		config := &tls.Config{RootCAs: node.roots, MaxVersion: tls.VersionTLS11}
+
+		if _, err := tryTLS(t, node.Node, config); err == nil {
+			t.Error("the handshake has succeeded")
+		}
+	})
+}
+
+func TestRenewedCertificateIsUsedWithoutEndingConnections(t *testing.T) {
+	t.Parallel()
+	node := startTLS(t, nodetest.StreamRoutes)
+	oldConn := dialTLS(t, node.Node, &tls.Config{RootCAs: node.roots})
+	expectServed(t, oldConn, "/open/x")
+
+	// The files get a new certificate, and a modification time that differs on any file system.
+	renewed := writeCertificate(t, node.dir)
+	later := time.Now().Add(time.Minute)
+	_ = os.Chtimes(filepath.Join(node.dir, "node.key"), later, later)
+
+	var newConn *tls.Conn
+	testutil.Eventually(t, "the new certificate is used", func() bool {
+		newConn, _ = tryTLS(t, node.Node, &tls.Config{RootCAs: renewed})
+		return newConn != nil
+	})
+	expectServed(t, newConn, "/open/x")
+	expectServed(t, oldConn, "/open/x")
+	nodetest.WaitForLog(t, node.Node, "certificate reloaded")
+}
+
+// The upstream echoes everything, also after the client has closed its half of the TLS connection.
 func TestWebSocketWithTLS(t *testing.T) {
 	t.Parallel()
-	n, upstream, roots, _ := startTLS(t)
-	upstream.Handle(acceptUpgrade(echoBytes))
-	conn, err := dialTLS(t, n, &tls.Config{RootCAs: roots})
-	if err != nil {
-		t.Fatal(err)
-	}
-	fmt.Fprintf(conn, "GET /open/x%s\r\n", handshake)
+	node := startTLS(t, nodetest.StreamRoutes)
+	node.upstream.Handle(acceptUpgrade(echoBytes))
+	conn := dialTLS(t, node.Node, &tls.Config{RootCAs: node.roots})
 	r := bufio.NewReader(conn)
-	if resp, err := http.ReadResponse(r, nil); err != nil || resp.StatusCode != 101 {
-		t.Fatalf("got %v, %v", resp, err)
-	}
+
+	_, _ = io.WriteString(conn, getStart+upgradeHeaders+"\r\n")
+	expectResponse(t, r, 101)
 	_, _ = io.WriteString(conn, "over TLS")
 	_ = conn.CloseWrite()
-	if got, err := io.ReadAll(r); string(got) != "over TLS" || err != nil {
-		t.Errorf("got %q, %v", got, err)
-	}
+
+	expectAll(t, r, "over TLS")
 }
 
 // TLS sends an alert when it closes, so the gateway has something to read from a client that has gone.
 func TestTLSClientDisconnectAbortsTheUpstreamRequest(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
-	n, upstream, roots, _ := startTLS(t)
-	received, aborted := handleUntilAborted(upstream)
-	conn, err := dialTLS(t, n, &tls.Config{RootCAs: roots})
-	if err != nil {
-		t.Fatal(err)
-	}
-	fmt.Fprintf(conn, "GET /open/x HTTP/1.1\r\nHost: a\r\n\r\n")
+	node := startTLS(t, nodetest.StreamRoutes)
+	received, aborted := handleUntilAborted(node.upstream)
+	conn := dialTLS(t, node.Node, &tls.Config{RootCAs: node.roots})
+	_, _ = io.WriteString(conn, getStart+"\r\n")
 	testutil.Receive(t, "the upstream receives the request", received)
+
 	_ = conn.Close()
+
 	testutil.Receive(t, "the upstream request is aborted", aborted)
 }
 
-// The host name that a client asks for selects the certificate.
+// The host name that a client asks for selects the certificate. The first one is the default.
 func TestCertificateForEachHost(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	certFile, keyFile := testutil.WriteCertificate(t, dir, "first.example")
 	otherCert, otherKey := testutil.WriteCertificate(t, dir, "second.example")
-	n, _ := nodetest.Start(t, nodetest.StreamRoutes, fmt.Sprintf("tls: {cert_file: %q, key_file: %q, certificates: [{cert_file: %q, key_file: %q}]}, builtin: {metrics: admin}", certFile, keyFile, otherCert, otherKey))
+	node, _ := nodetest.Start(t, nodetest.StreamRoutes,
+		fmt.Sprintf("tls: {cert_file: %q, key_file: %q, certificates: [{cert_file: %q, key_file: %q}]}",
+			certFile, keyFile, otherCert, otherKey))
+
 	for host, want := range map[string]string{
 		"first.example":  "first.example",
 		"second.example": "second.example",
@@ -151,19 +187,23 @@ func TestCertificateForEachHost(t *testing.T) {
 		"":               "first.example",
 	} {
 		t.Run(testutil.CaseName(host), func(t *testing.T) {
-			conn, err := tls.Dial("tcp", n.Addr, &tls.Config{ServerName: host, InsecureSkipVerify: true})
+			conn, err := tls.Dial("tcp", node.Addr, &tls.Config{ServerName: host, InsecureSkipVerify: true})
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if got := conn.ConnectionState().PeerCertificates[0].Subject.CommonName; got != want {
 				t.Errorf("host %q: got the certificate of %s, want that of %s", host, got, want)
 			}
 			_ = conn.Close()
 		})
 	}
-	metrics := harness.ParseMetrics(n.AdminRequest("GET", "/metrics", "").Body)
+
+	// Each certificate has its own metric.
+	metrics := node.Metrics()
 	for _, domain := range []string{"first.example", "second.example"} {
-		if got := metrics.Sum("gateway_certificate_expiry_timestamp_seconds", "domain=\""+domain+"\""); got < float64(time.Now().Unix()) {
+		got := metrics.Sum("gateway_certificate_expiry_timestamp_seconds", `domain="`+domain+`"`)
+		if got < float64(time.Now().Unix()) {
 			t.Errorf("the certificate of %s expires at %g, which is in the past", domain, got)
 		}
 	}
@@ -174,125 +214,136 @@ func TestClientCertificates(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	certFile, keyFile := testutil.WriteCertificate(t, dir, "gateway")
-	clientCert, clientKey := testutil.WriteCertificate(t, dir, "billing")
-	strangerCert, strangerKey := testutil.WriteCertificate(t, dir, "stranger")
+	caFile, caKeyFile := testutil.WriteCertificate(t, dir, "billing") // is self-signed, and so its own CA
+	billing := testutil.Must(tls.LoadX509KeyPair(caFile, caKeyFile))
+	stranger := testutil.Must(tls.LoadX509KeyPair(testutil.WriteCertificate(t, dir, "stranger")))
+
 	const routes = `
 routes:
   - {path: "/machines/*", upstream: "${UPSTREAM}", auth_required: true, issuers: [client_certificates]}
   - {path: "/all/*", upstream: "${UPSTREAM}", auth_required: true}
   - {path: "/open/*", upstream: "${UPSTREAM}"}
 `
-	settings := fmt.Sprintf("tls: {cert_file: %q, key_file: %q, client_ca_file: %q}", certFile, keyFile, clientCert)
-	n, _ := nodetest.Start(t, routes, settings)
-	client := func(files ...string) *http.Client {
-		config := &tls.Config{InsecureSkipVerify: true}
-		if len(files) > 0 {
-			pair, err := tls.LoadX509KeyPair(files[0], files[1])
-			if err != nil {
-				t.Fatal(err)
-			}
-			// By default, the client sends only certificates from CAs that the server names.
-			config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
-		}
-		return nodetest.HTTP2Client(t, config)
+	withTLS := fmt.Sprintf("tls: {cert_file: %q, key_file: %q, client_ca_file: %q}", certFile, keyFile, caFile)
+	node, _ := nodetest.Start(t, routes, withTLS)
+
+	machine := nodetest.HTTP2Client(t, presenting(billing))
+	person := nodetest.HTTP2Client(t, &tls.Config{InsecureSkipVerify: true})
+	token := []string{"Authorization", "Bearer " + harness.Token(t, "alice")}
+	tests := []struct {
+		name    string
+		client  *http.Client
+		path    string
+		headers []string
+
+		wantStatus int
+		wantUser   string // at the upstream
+	}{
+		{name: "a certificate", client: machine, path: "/machines/1", wantStatus: 200, wantUser: "cert:billing"},
+		{name: "a certificate", client: machine, path: "/all/1", wantStatus: 200, wantUser: "cert:billing"},
+		{name: "a certificate", client: machine, path: "/open/1", wantStatus: 200},
+		{name: "both", client: machine, path: "/all/1", headers: token, wantStatus: 200, wantUser: "alice"},
+		{name: "nothing", client: person, path: "/machines/1", wantStatus: 401},
+		{name: "nothing", client: person, path: "/open/1", wantStatus: 200},
+		{name: "a token", client: person, path: "/machines/1", headers: token, wantStatus: 403},
 	}
-	f := func(what string, c *http.Client, path string, status int, user string, headers ...string) {
-		t.Helper()
-		t.Run(testutil.CaseName(what, path), func(t *testing.T) {
-			t.Helper()
-			resp := nodetest.SendHTTP2(t, c, "GET", "https://"+n.Addr+path, nil, headers...)
-			if resp.Status != status || (status == 200 && http.Header(nodetest.Received(t, resp).Headers).Get("X-User-Id") != user) {
-				t.Errorf("%s on %s: got %d %s, want %d and user %q", what, path, resp.Status, resp.Body, status, user)
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.name, test.path), func(t *testing.T) {
+			resp := getOverHTTP2(t, test.client, "https://"+node.Addr+test.path, test.headers...)
+
+			if resp.Status != test.wantStatus {
+				t.Fatalf("got %d %s, want %d", resp.Status, resp.Body, test.wantStatus)
+			}
+			if test.wantStatus == 200 {
+				expectHeaders(t, nodetest.Received(t, resp).Headers, map[string]string{"X-User-Id": test.wantUser})
 			}
 		})
 	}
-	token := []string{"Authorization", "Bearer " + harness.Token(t, "alice")}
-	machine := client(clientCert, clientKey)
-	person := client()
-	f("a certificate", machine, "/machines/1", 200, "cert:billing")
-	f("a certificate", machine, "/all/1", 200, "cert:billing")
-	f("a certificate", machine, "/open/1", 200, "")
-	f("a certificate and a token", machine, "/all/1", 200, "alice", token...)
-	f("nothing", person, "/machines/1", 401, "")
-	f("nothing", person, "/open/1", 200, "")
-	f("a token", person, "/machines/1", 403, "", token...)
-	if _, err := client(strangerCert, strangerKey).Get("https://" + n.Addr + "/open/1"); err == nil {
-		t.Error("a certificate from another CA is accepted")
-	}
-	nodetest.WaitForLog(t, n, `"error":"bad-request: tls: failed to verify certificate`)
 
-	pair, err := tls.LoadX509KeyPair(clientCert, clientKey)
-	if err != nil {
-		t.Fatal(err)
-	}
-	conn, err := dialTLS(t, n, &tls.Config{
-		InsecureSkipVerify: true,
-		Certificates:       []tls.Certificate{pair},
-		NextProtos:         []string{"http/1.1"},
+	t.Run("a certificate from another CA fails the handshake", func(t *testing.T) {
+		client := nodetest.HTTP2Client(t, presenting(stranger))
+
+		if _, err := client.Get("https://" + node.Addr + "/open/1"); err == nil {
+			t.Error("the request has got a response")
+		}
+		nodetest.WaitForLog(t, node, `"error":"bad-request: tls: failed to verify certificate`)
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	fmt.Fprintf(conn, "GET /machines/1 HTTP/1.1\r\nHost: a\r\n\r\n")
-	if resp, err := http.ReadResponse(bufio.NewReader(conn), nil); err != nil || resp.StatusCode != 200 {
-		t.Errorf("over HTTP/1.1: got %v, %v", resp, err)
-	}
 
-	behindProxy, _ := nodetest.Start(t, routes, settings+", trusted_proxies: [127.0.0.1]")
-	if resp := nodetest.SendHTTP2(t, machine, "GET", "https://"+behindProxy.Addr+"/all/1", nil); resp.Status != 401 {
-		t.Errorf("the certificate of a trusted proxy: got status %d, want 401", resp.Status)
+	t.Run("over HTTP1", func(t *testing.T) {
+		config := &tls.Config{
+			InsecureSkipVerify: true,
+			Certificates:       []tls.Certificate{billing},
+			NextProtos:         []string{"http/1.1"},
+		}
+
+		expectServed(t, dialTLS(t, node, config), "/machines/1")
+	})
+
+	t.Run("the certificate of a trusted proxy does not log in its clients", func(t *testing.T) {
+		behindProxy, _ := nodetest.Start(t, routes, withTLS, "trusted_proxies: [127.0.0.1]")
+		proxy := nodetest.HTTP2Client(t, presenting(billing))
+
+		if resp := getOverHTTP2(t, proxy, "https://"+behindProxy.Addr+"/all/1"); resp.Status != 401 {
+			t.Errorf("got status %d, want 401", resp.Status)
+		}
+	})
+}
+
+// presenting returns the configuration of a client that sends a certificate, even if the server names other CAs.
+func presenting(certificate tls.Certificate) *tls.Config {
+	return &tls.Config{
+		InsecureSkipVerify:   true,
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &certificate, nil },
 	}
 }
 
-// An operator replaces the certificate authority of the clients, and sends SIGHUP.
+// An operator replaces the certificate authority of the clients, and sends SIGHUP. An old client must not get in by
+// resuming its TLS session either.
 func TestReloadReadsClientCAFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	certFile, keyFile := testutil.WriteCertificate(t, dir, "gateway")
-	newClient := func() *http.Client { // its certificate overwrites the CA file
-		pair, err := tls.LoadX509KeyPair(testutil.WriteCertificate(t, dir, "billing"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return &http.Client{
-			Timeout: testutil.Timeout,
-			Transport: &http.Transport{
-				DisableKeepAlives: true,
-				TLSClientConfig: &tls.Config{
-					InsecureSkipVerify:   true,
-					ClientSessionCache:   tls.NewLRUClientSessionCache(1),
-					GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil },
-				},
-			},
-		}
+	caFile := filepath.Join(dir, "billing.crt")
+
+	// replaceCA writes a self-signed certificate to caFile, and returns a client that has it.
+	replaceCA := func() *http.Client {
+		config := presenting(testutil.Must(tls.LoadX509KeyPair(testutil.WriteCertificate(t, dir, "billing"))))
+		config.ClientSessionCache = tls.NewLRUClientSessionCache(1)
+		transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: config}
+		return &http.Client{Timeout: testutil.Timeout, Transport: transport}
 	}
-	old := newClient()
-	n, _ := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", auth_required: true}]`,
-		fmt.Sprintf("tls: {cert_file: %q, key_file: %q, client_ca_file: %q}", certFile, keyFile, filepath.Join(dir, "billing.crt")))
-	get := func(c *http.Client) (isAccepted, isResumed bool) {
-		resp, err := c.Get("https://" + n.Addr + "/a")
+	oldClient := replaceCA()
+	node, _ := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", auth_required: true}]`,
+		fmt.Sprintf("tls: {cert_file: %q, key_file: %q, client_ca_file: %q}", certFile, keyFile, caFile))
+	get := func(client *http.Client) (isAccepted, isResumed bool) {
+		resp, err := client.Get("https://" + node.Addr + "/a")
 		if err != nil {
 			return false, false
 		}
 		defer resp.Body.Close()
 		return resp.StatusCode == http.StatusOK, resp.TLS.DidResume
 	}
-	get(old)
-	if isAccepted, isResumed := get(old); !isAccepted || !isResumed {
-		t.Fatalf("before the reload: accepted %t, resumed %t", isAccepted, isResumed)
+
+	// The old client's second connection resumes the session of its first.
+	get(oldClient)
+	if isAccepted, isResumed := get(oldClient); !isAccepted || !isResumed {
+		t.Fatalf("before the reload: accepted %t, resumed %t, want both", isAccepted, isResumed)
 	}
-	current := newClient()
-	if err := n.Gateway.Reload(); err != nil {
+
+	newClient := replaceCA()
+	if err := node.Gateway.Reload(); err != nil {
 		t.Fatal(err)
 	}
-	if isAccepted, _ := get(current); !isAccepted {
+
+	if isAccepted, _ := get(newClient); !isAccepted {
 		t.Error("the new certificate authority is not trusted")
 	}
-	if isAccepted, _ := get(old); isAccepted {
+	if isAccepted, _ := get(oldClient); isAccepted {
 		t.Error("the old certificate authority is still trusted")
 	}
 }
 
+// A certificate is verified in the handshake, and a connection can outlive the certificate authority by hours.
 func TestOpenConnectionLosesItsUserWithItsClientCA(t *testing.T) {
 	t.Parallel()
 	for _, protocol := range []string{"HTTP/1.1", "HTTP/2.0"} {
@@ -300,9 +351,10 @@ func TestOpenConnectionLosesItsUserWithItsClientCA(t *testing.T) {
 			dir := t.TempDir()
 			certFile, keyFile := testutil.WriteCertificate(t, dir, "gateway")
 			caFile, clientKeyFile := testutil.WriteCertificate(t, dir, "billing")
-			n, _ := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", auth_required: true}]`,
+			node, _ := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", auth_required: true}]`,
 				fmt.Sprintf("tls: {cert_file: %q, key_file: %q, client_ca_file: %q}", certFile, keyFile, caFile))
 
+			// The client's certificate is self-signed, and so its own CA. All requests use one connection.
 			pair, err := tls.LoadX509KeyPair(caFile, clientKeyFile)
 			if err != nil {
 				t.Fatal(err)
@@ -318,11 +370,11 @@ func TestOpenConnectionLosesItsUserWithItsClientCA(t *testing.T) {
 
 			reloadAndExpect := func(when string, want int) {
 				t.Helper()
-				if err := n.Gateway.Reload(); err != nil {
+				if err := node.Gateway.Reload(); err != nil {
 					t.Fatal(err)
 				}
 
-				resp, err := client.Head("https://" + n.Addr + "/a")
+				resp, err := client.Head("https://" + node.Addr + "/a")
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -331,6 +383,7 @@ func TestOpenConnectionLosesItsUserWithItsClientCA(t *testing.T) {
 					t.Errorf("%s: got status %d over %s, want %d", when, resp.StatusCode, resp.Proto, want)
 				}
 			}
+
 			reloadAndExpect("on a new connection", 200)
 			reloadAndExpect("with the same certificate authority", 200)
 

@@ -1,147 +1,113 @@
 package protocols
 
 import (
-	"bytes"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
-
-	"golang.org/x/net/http2"
-	"golang.org/x/net/http2/hpack"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// unreadStreams is an HTTP/2 client with a window of zero: it gets the headers of responses, and nothing of their bodies.
-type unreadStreams struct {
-	*testing.T
+// headersOnly is the HTTP/2 window of a client that never reads a body.
+const headersOnly = 0
 
-	framer  *http2.Framer
-	block   bytes.Buffer
-	encoder *hpack.Encoder
-	last    uint32
-	resets  []uint32 // streams that the gateway has reset
-}
-
-func dialUnread(t *testing.T, n *harness.Node) *unreadStreams {
-	t.Helper()
-	conn, r := nodetest.Dial(t, n, http2.ClientPreface)
-	c := &unreadStreams{T: t, framer: http2.NewFramer(conn, r), last: 1}
-	c.encoder, c.framer.ReadMetaHeaders = hpack.NewEncoder(&c.block), hpack.NewDecoder(4096, nil)
-	_ = c.framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize}) // a later read fails too
-	return c
-}
-
-// get returns the header of the response.
-func (c *unreadStreams) get(path string, headers ...string) (status string, length int) {
-	c.Helper()
-	c.block.Reset()
-	for field := range slices.Chunk(append([]string{":method", "GET", ":scheme", "http", ":authority", "a", ":path", path}, headers...), 2) {
-		_ = c.encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]})
-	}
-	c.last += 2
-	_ = c.framer.WriteHeaders(http2.HeadersFrameParam{
-		StreamID:      c.last,
-		BlockFragment: c.block.Bytes(),
-		EndStream:     true,
-		EndHeaders:    true,
-	})
-	for {
-		if h, ok := c.readFrame().(*http2.MetaHeadersFrame); ok && h.StreamID == c.last {
-			for _, field := range h.RegularFields() {
-				if field.Name == "content-length" {
-					length, _ = strconv.Atoi(field.Value)
-				}
-			}
-			return h.PseudoValue("status"), length
-		}
-	}
-}
-
-func (c *unreadStreams) readFrame() http2.Frame {
-	c.Helper()
-	frame, err := c.framer.ReadFrame()
-	if err != nil {
-		c.Fatalf("%v; the gateway has reset the streams %v", err, c.resets)
-	}
-	if reset, ok := frame.(*http2.RSTStreamFrame); ok {
-		c.resets = append(c.resets, reset.StreamID)
-	}
-	return frame
-}
-
-// It is not parallel, because it measures the heap.
+// All readers of /metrics within a second share one body, and the node keeps only a few bodies for slow readers. The
+// test is not parallel, because it measures the heap.
 func TestUnreadMetricsNeedLittleMemory(t *testing.T) {
+	const (
+		routeCount = 200 // for a large page of metrics
+		readers    = 80
+	)
 	routes := "routes:\n"
-	for i := range 200 {
+	for i := range routeCount {
 		routes += fmt.Sprintf("  - {path: /%d, respond: {}, rate_limit: {rps: 1}}\n", i)
 	}
 	clock := testutil.NewClock(time.Now())
-	n := harness.StartWithClock(t, nodetest.ConfigFile(routes, nodetest.PublicMetrics), clock.Now)
-	for i := range 200 {
-		n.Get(fmt.Sprint("/", i)) // creates the series of the route
+	node := harness.StartWithClock(t, nodetest.ConfigFile(routes, nodetest.PublicMetrics), clock.Now)
+	for i := range routeCount {
+		node.Get(fmt.Sprint("/", i)) // creates the series of the route
 	}
-	c := dialUnread(t, n)
+
+	// Each reader asks for a format of its own, but must not get a copy of its own.
+	client := dialWithWindow(t, node, headersOnly)
 	before := liveHeap()
 	var size int
-	for i := range 80 { // clients cannot choose a format of their own
-		_, size = c.get("/metrics", "accept", fmt.Sprint("text/plain;escaping=dots;a=", i), "accept-encoding", fmt.Sprint("coding", i))
+	for i := range readers {
+		_, size = client.getHeader("/metrics",
+			"accept", fmt.Sprint("text/plain;escaping=dots;a=", i),
+			"accept-encoding", fmt.Sprint("coding", i))
 	}
-	if used := int(liveHeap() - before); used > 20*size || len(c.resets) > 0 {
-		t.Errorf("80 readers of %d bytes use %d bytes, and %d were reset", size, used, len(c.resets))
+	if used := int(liveHeap() - before); used > 20*size {
+		t.Errorf("%d readers of %d bytes use %d bytes, want at most 20 times the size", readers, size, used)
 	}
-	if body := n.Get("/metrics", "Accept-Encoding", "identity").Body; len(body) != size || !strings.Contains(body, "\nhttp_requests_total{") {
+	if len(client.resets) > 0 {
+		t.Errorf("the streams %v were reset, want none", client.resets)
+	}
+
+	// An honest reader gets the same body.
+	body := node.Get("/metrics", "Accept-Encoding", "identity").Body
+	if len(body) != size || !strings.Contains(body, "\nhttp_requests_total{") {
 		t.Errorf("another reader got %d bytes, want the %d bytes that the first one has caused", len(body), size)
 	}
 
-	oldest := c.last
+	// Eight newer bodies evict the first one, which resets its readers, and no others.
+	lastOldReader := client.lastStream
 	for range 8 {
 		clock.Advance(time.Second)
-		c.get("/metrics")
+		client.getHeader("/metrics")
 	}
-	for len(c.resets) < 80 {
-		c.readFrame()
+	for len(client.resets) < readers {
+		client.readFrame()
 	}
-	if slices.Max(c.resets) > oldest {
-		t.Errorf("the streams %v were reset, want only the readers of the oldest body", c.resets)
+	if slices.Max(client.resets) > lastOldReader {
+		t.Errorf("the streams %v were reset, want only the readers of the oldest body", client.resets)
 	}
 }
 
 func TestUnreadBuiltinResponsesCountAsRequestsInProgress(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `routes: [{path: /a, respond: {}}]`, "max_in_flight_per_client: 4", nodetest.PublicMetrics)
-	c := dialUnread(t, n)
-	paths := []string{"/metrics", "/docs", "/openapi.json", "/openapi.json?index"}
-	for _, path := range paths {
-		if status, _ := c.get(path); status != "200" {
-			t.Errorf("%s: got status %s, want 200", path, status)
+	node, _ := nodetest.Start(t, `routes: [{path: /a, respond: {}}]`,
+		"max_in_flight_per_client: 4", nodetest.PublicMetrics)
+	builtins := []string{"/metrics", "/docs", "/openapi.json", "/openapi.json?index"}
+
+	client := dialWithWindow(t, node, headersOnly)
+	for _, path := range builtins {
+		if status, _ := client.getHeader(path); status != 200 {
+			t.Errorf("%s: got status %d, want 200", path, status)
 		}
 	}
-	for _, path := range append(paths, "/a") {
-		n.Get(path).CheckProblem(t, 429, "too-many-connections")
+
+	// With four unread responses, the address is refused everything but the probes.
+	for _, path := range append(builtins, "/a") {
+		node.Get(path).CheckProblem(t, 429, "too-many-connections")
 	}
 	for _, probe := range []string{"/health", "/ready"} {
-		if got := n.Get(probe).Status; got != 200 {
+		if got := node.Get(probe).Status; got != 200 {
 			t.Errorf("%s: got status %d, want 200", probe, got)
 		}
 	}
-	_ = c.framer.WriteRSTStream(c.last, http2.ErrCodeCancel)
-	testutil.Eventually(t, "a response that has ended no longer counts", func() bool { return n.Get("/a").Status == 200 })
+
+	client.cancel(client.lastStream)
+	testutil.Eventually(t, "a cancelled response no longer counts", func() bool { return node.Get("/a").Status == 200 })
 }
 
+// A client can hold a quarter of max_buffered_bytes, which is enough for two large responses. Instead of a third, it
+// gets a short one.
 func TestUnreadResponsesOfTheGatewayCountAsBufferedBytes(t *testing.T) {
 	t.Parallel()
-	large := strings.Repeat("x", 100_000) // one client may hold two
+	large := strings.Repeat("x", 100_000)
 	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/document" {
-			fmt.Fprintf(w, `{"openapi": "3.0.0", "info": {"title": %q, "version": "1"}, "paths": {"/api/a": {"get": {}}}}`, large)
+			fmt.Fprintf(w, `{
+				"openapi": "3.0.0",
+				"info": {"title": %q, "version": "1"},
+				"paths": {"/api/a": {"get": {}}}
+			}`, large)
 			return
 		}
 		http.Error(w, large, http.StatusForbidden)
@@ -151,23 +117,39 @@ error_pages: {json: '{"text": "` + large + `"}'}
 routes:
   - {path: /respond, respond: {body: ` + large + `}}
   - {path: /denied, respond: {}, forward_auth: {url: "` + service + `", timeout_ms: 60000}}
-  - {name: api, path: "/api/*", upstream: "` + service + `", openapi: /document}`
-	for path, want := range map[string]string{
-		"/respond":              "200 200 503",
-		"/denied":               "403 403 503",
-		"/nowhere":              "404 404 404",
-		"/openapi.json?api=api": "200 200 503",
-	} {
-		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			n, _ := nodetest.Start(t, config, "max_buffered_bytes: 1048576")
-			c := dialUnread(t, n)
-			for i, status := range strings.Fields(want) {
-				if got, length := c.get(path); got != status || (length >= len(large)) != (i < 2) {
-					t.Errorf("response %d: got status %s with %d bytes, want %s, and a short body only for the third", i+1, got, length, status)
+  - {name: api, path: "/api/*", upstream: "` + service + `", openapi: /document}
+`
+
+	tests := []struct {
+		path            string
+		wantStatus      int
+		wantThirdStatus int
+	}{
+		{path: "/respond", wantStatus: 200, wantThirdStatus: 503},
+		{path: "/denied", wantStatus: 403, wantThirdStatus: 503},
+		{path: "/nowhere", wantStatus: 404, wantThirdStatus: 404}, // without the custom error page
+		{path: "/openapi.json?api=api", wantStatus: 200, wantThirdStatus: 503},
+	}
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.path), func(t *testing.T) {
+			node, _ := nodetest.Start(t, config, "max_buffered_bytes: 1048576")
+			client := dialWithWindow(t, node, headersOnly)
+
+			for range 2 {
+				if status, length := client.getHeader(test.path); status != test.wantStatus || length < len(large) {
+					t.Errorf("got status %d with %d bytes, want %d with a large body", status, length, test.wantStatus)
 				}
 			}
-			_ = c.framer.WriteRSTStream(c.last-2, http2.ErrCodeCancel)
-			testutil.Eventually(t, "a response that has ended no longer counts", func() bool { return len(n.Get(path).Body) >= len(large) })
+			second := client.lastStream
+
+			if status, length := client.getHeader(test.path); status != test.wantThirdStatus || length >= len(large) {
+				t.Errorf("got status %d with %d bytes, want %d with a short body", status, length, test.wantThirdStatus)
+			}
+
+			client.cancel(second)
+			testutil.Eventually(t, "a cancelled response no longer counts", func() bool {
+				return len(node.Get(test.path).Body) >= len(large)
+			})
 		})
 	}
 }
@@ -175,21 +157,23 @@ routes:
 // Each stream can keep 64 KiB of an upstream's response, and the bound on connections does not count streams.
 func TestUnreadBufferedResponsesCountAsRequestsInProgress(t *testing.T) {
 	t.Parallel()
-	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	node, upstream := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}"}]`, "max_in_flight_per_client: 4")
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", "60000")
 		_, _ = w.Write(make([]byte, 60000))
-	}))
-	defer upstream.Close()
-	n, _ := nodetest.Start(t, `routes: [{path: /a, upstream: "`+upstream.URL+`"}]`, "max_in_flight_per_client: 4")
-	c := dialUnread(t, n)
+	})
+
+	client := dialWithWindow(t, node, headersOnly)
 	for range 4 {
-		if status, _ := c.get("/a"); status != "200" {
-			t.Errorf("got status %s, want 200", status)
+		if status, _ := client.getHeader("/a"); status != 200 {
+			t.Errorf("got status %d, want 200", status)
 		}
 	}
-	if got := n.Get("/a").Status; got != 429 {
-		t.Errorf("got status %d, want 429", got)
+
+	if got := node.Get("/a").Status; got != 429 {
+		t.Errorf("the fifth request got status %d, want 429", got)
 	}
-	_ = c.framer.WriteRSTStream(c.last, http2.ErrCodeCancel)
-	testutil.Eventually(t, "a response that has ended no longer counts", func() bool { return n.Get("/a").Status == 200 })
+
+	client.cancel(client.lastStream)
+	testutil.Eventually(t, "a cancelled response no longer counts", func() bool { return node.Get("/a").Status == 200 })
 }

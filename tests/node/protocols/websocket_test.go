@@ -16,8 +16,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// handshake is the request for a WebSocket after its path, without the empty line at its end.
-const handshake = " HTTP/1.1\r\nHost: a\r\nConnection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\n" +
+// upgradeHeaders are the header lines that ask for a WebSocket.
+const upgradeHeaders = "Connection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\n" +
 	"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n"
 
 // acceptUpgrade is an upstream that accepts a WebSocket and passes the connection to use.
@@ -27,188 +27,192 @@ func acceptUpgrade(use func(conn net.Conn, r *bufio.Reader)) http.HandlerFunc {
 			http.Error(w, fmt.Sprintf("no upgrade: %v", r.Header), http.StatusBadRequest)
 			return
 		}
+
 		conn, rw, err := http.NewResponseController(w).Hijack()
 		if err != nil {
 			return
 		}
 		defer conn.Close()
+
 		_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
 			"Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n")
 		use(conn, rw.Reader)
 	}
 }
 
+// echoBytes sends back all that it receives.
 func echoBytes(conn net.Conn, r *bufio.Reader) { _, _ = io.Copy(conn, r) }
 
-// openWebSocket requests a WebSocket. The response shows whether the upgrade succeeded. more is sent right after the
-// request.
-func openWebSocket(t *testing.T, n *harness.Node, path, headers, more string) (net.Conn, *bufio.Reader, *http.Response) {
+// openWebSocket opens a WebSocket on /open/x. The gateway does not look at its frames, so tests send plain text.
+func openWebSocket(t *testing.T, node *harness.Node) (net.Conn, *bufio.Reader) {
 	t.Helper()
-	conn, r := nodetest.Dial(t, n, "GET "+path+handshake+headers+"\r\n"+more)
-	resp, err := http.ReadResponse(r, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return conn, r, resp
+	conn, r := nodetest.Dial(t, node, getStart+upgradeHeaders+"\r\n")
+	expectResponse(t, r, http.StatusSwitchingProtocols)
+	return conn, r
 }
 
-func TestWebSocket(t *testing.T) {
+func TestWebSocketIsForwardedCountedAndLogged(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	upstream.Handle(acceptUpgrade(echoBytes))
-	conn, r, resp := openWebSocket(t, n, "/open/x", "X-Request-ID: websocket-1\r\n", "")
-	if resp.StatusCode != 101 || resp.Header.Get("Upgrade") != "websocket" || resp.Header.Get("Connection") != "Upgrade" ||
-		resp.Header.Get("Sec-Websocket-Accept") != "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=" || resp.Header.Get("X-Request-Id") != "websocket-1" {
-		t.Fatalf("got %d %v", resp.StatusCode, resp.Header)
-	}
+	activeSockets := func() float64 { return node.Metrics().Sum("gateway_websockets_active") }
+
+	conn, r := nodetest.Dial(t, node, getStart+upgradeHeaders+"X-Request-ID: websocket-1\r\n\r\n")
+	expectHeaders(t, expectResponse(t, r, 101).Header, map[string]string{
+		"Upgrade":              "websocket",
+		"Connection":           "Upgrade",
+		"Sec-Websocket-Accept": "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=",
+		"X-Request-Id":         "websocket-1",
+	})
+
+	// Four messages of 10,000 bytes go there and back.
 	for i := range 4 {
-		want := strings.Repeat(fmt.Sprint(i), 10_000)
-		go func() { _, _ = io.WriteString(conn, want) }()
-		got := make([]byte, len(want))
-		if _, err := io.ReadFull(r, got); err != nil || string(got) != want {
-			t.Fatalf("message %d: got %.20q, %v", i, got, err)
-		}
+		message := strings.Repeat(fmt.Sprint(i), 10_000)
+		go func() { _, _ = io.WriteString(conn, message) }()
+		expectNext(t, r, message)
 	}
-	if got := n.Metrics().Sum("gateway_websockets_active"); got != 1 {
+	if got := activeSockets(); got != 1 {
 		t.Errorf("%g WebSockets are counted, want 1", got)
 	}
+
 	_ = conn.Close()
-	line := nodetest.WaitForLog(t, n, "websocket-1")
-	if !strings.Contains(line, `"status":101`) || !strings.Contains(line, `"bytes_in":40000,"bytes_out":40000`) {
-		t.Errorf("the log line is %s", line)
-	}
-	testutil.Eventually(t, "no WebSocket is counted", func() bool { return n.Metrics().Sum("gateway_websockets_active") == 0 })
+	line := nodetest.WaitForLog(t, node, "websocket-1")
+	expectInLine(t, line, `"status":101`, `"bytes_in":40000,"bytes_out":40000`)
+	testutil.Eventually(t, "no WebSocket is counted", func() bool { return activeSockets() == 0 })
 }
 
 // Either side may send data together with its part of the handshake.
 func TestWebSocketForwardsEarlyData(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	upstream.Handle(acceptUpgrade(func(conn net.Conn, r *bufio.Reader) {
-		_, _ = io.WriteString(conn, "early ")
+		_, _ = io.WriteString(conn, "from the upstream, ")
 		echoBytes(conn, r)
 	}))
-	_, r, _ := openWebSocket(t, n, "/open/x", "", "first")
-	got := make([]byte, len("early first"))
-	if _, err := io.ReadFull(r, got); err != nil || string(got) != "early first" {
-		t.Errorf("got %q, %v", got, err)
-	}
+
+	_, r := nodetest.Dial(t, node, getStart+upgradeHeaders+"\r\nfrom the client")
+
+	expectResponse(t, r, 101)
+	expectNext(t, r, "from the upstream, from the client")
 }
 
+// The upstream learns that the client has finished, and can still answer.
 func TestWebSocketHalfClose(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	upstream.Handle(acceptUpgrade(func(conn net.Conn, r *bufio.Reader) {
 		all, _ := io.ReadAll(r)
 		fmt.Fprintf(conn, "got %s", all)
 	}))
-	conn, r, _ := openWebSocket(t, n, "/open/x", "", "")
+	conn, r := openWebSocket(t, node)
+
 	_, _ = io.WriteString(conn, "everything")
 	_ = conn.(*net.TCPConn).CloseWrite()
-	if got, err := io.ReadAll(r); string(got) != "got everything" || err != nil {
-		t.Errorf("got %q, %v", got, err)
-	}
+
+	expectAll(t, r, "got everything")
 }
 
 func TestRejectedWebSocketDoesNotReachTheUpstream(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
-	for path, want := range map[string]int{"/users/x": 401, "/nowhere": 404} {
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+
+	for path, wantStatus := range map[string]int{"/users/x": 401, "/nowhere": 404} {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			if _, _, resp := openWebSocket(t, n, path, "", ""); resp.StatusCode != want {
-				t.Errorf("%s: status %d, want %d", path, resp.StatusCode, want)
-			}
+			_, r := nodetest.Dial(t, node, "GET "+path+" HTTP/1.1\r\nHost: a\r\n"+upgradeHeaders+"\r\n")
+			expectResponse(t, r, wantStatus)
 		})
 	}
-	if upstream.Count() != 0 {
-		t.Errorf("%d requests reached the upstream", upstream.Count())
-	}
+
+	expectUpstreamCount(t, upstream, 0)
 }
 
 // If the upstream declines, the connection can be used for further requests.
 func TestUpstreamDeclinesWebSocket(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
-	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "not here", http.StatusUpgradeRequired) })
-	conn, r, resp := openWebSocket(t, n, "/open/x", "", "")
-	body, err := io.ReadAll(resp.Body)
-	if resp.StatusCode != 426 || string(body) != "not here\n" || err != nil {
-		t.Errorf("got %d %q, %v", resp.StatusCode, body, err)
-	}
-	fmt.Fprintf(conn, "GET /health HTTP/1.1\r\nHost: a\r\n\r\n")
-	if resp, err := http.ReadResponse(r, nil); err != nil || resp.StatusCode != 200 {
-		t.Errorf("the next request got %v, %v", resp, err)
-	}
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, "not here", http.StatusUpgradeRequired)
+	})
+
+	conn, r := nodetest.Dial(t, node, getStart+upgradeHeaders+"\r\n")
+	expectAll(t, expectResponse(t, r, http.StatusUpgradeRequired).Body, "not here\n")
+
+	fmt.Fprint(conn, "GET /health HTTP/1.1\r\nHost: a\r\n\r\n")
+	expectResponse(t, r, 200)
 }
 
 func TestStopWaitsForWebSockets(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes, "drain_timeout_ms: 600000")
-	upstream.Handle(acceptUpgrade(func(conn net.Conn, r *bufio.Reader) { _, _ = io.Copy(conn, r) }))
-	conn, r, _ := openWebSocket(t, n, "/open/x", "", "")
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes, "drain_timeout_ms: 600000")
+	upstream.Handle(acceptUpgrade(echoBytes))
+	conn, r := openWebSocket(t, node)
+	_, idle := nodetest.Dial(t, node, "GET /health HTTP/1.1\r\nHost: a\r\n\r\n")
+	_, _ = idle.ReadByte() // the response has come
 
-	_, idle := nodetest.Dial(t, n, "GET /health HTTP/1.1\r\nHost: a\r\n\r\n")
-	_, _ = idle.ReadByte()
-
+	// Closing idle connections is the last step of a stop before the node waits.
 	var stopping sync.WaitGroup
-	stopping.Go(func() { n.Stop() })
+	stopping.Go(node.Stop)
 	defer stopping.Wait()
 	defer conn.Close()
-
-	// Closing idle connections is the last step before the node waits.
 	_, _ = io.Copy(io.Discard, idle)
 
+	// The WebSocket still works.
 	for range 100 {
 		_, _ = io.WriteString(conn, "x")
-		_, err := r.ReadByte()
-		if err != nil {
-			t.Fatalf("the WebSocket has ended during the drain: %v", err)
-		}
+		expectNext(t, r, "x")
 	}
 }
 
+// A response on a connection that has reached its maximum age closes it. A 101 must not.
 func TestWebSocketOpensOnAnOldConnection(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes, "max_connection_age_ms: 1")
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes, "max_connection_age_ms: 1")
+	acceptAndGreet := acceptUpgrade(func(conn net.Conn, _ *bufio.Reader) { _, _ = io.WriteString(conn, "hello") })
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		time.Sleep(time.Millisecond) // so that the connection is too old
-		acceptUpgrade(func(conn net.Conn, _ *bufio.Reader) { _, _ = io.WriteString(conn, "hello") })(w, r)
+		acceptAndGreet(w, r)
 	})
 
-	_, r, _ := openWebSocket(t, n, "/open/x", "", "")
-	if got, err := io.ReadAll(r); string(got) != "hello" {
-		t.Errorf("got %q and %v, want the upstream's message", got, err)
-	}
+	_, r := openWebSocket(t, node)
+
+	expectAll(t, r, "hello")
 }
 
 func TestStopClosesWebSocketsAfterTheDrainTimeout(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes, "drain_timeout_ms: 1000")
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes, "drain_timeout_ms: 1000")
 	upstreamClosed := make(chan struct{})
 	upstream.Handle(acceptUpgrade(func(_ net.Conn, r *bufio.Reader) {
 		_, _ = io.Copy(io.Discard, r)
 		close(upstreamClosed)
 	}))
-	_, r, _ := openWebSocket(t, n, "/open/x", "", "")
-	n.Stop()
+	_, r := openWebSocket(t, node)
+
+	node.Stop()
+
 	if rest, _ := io.ReadAll(r); len(rest) != 0 {
-		t.Errorf("the client received %q", rest)
+		t.Errorf("the client received %q, want only the end of the connection", rest)
 	}
 	testutil.Receive(t, "the upstream connection is closed", upstreamClosed)
 }
 
-// A whole office can share one address. Its open WebSockets and event streams must not use up its connection limit.
+// A whole office can share one address. Its open WebSockets and event streams must not use up its connections, neither
+// to the gateway nor to the upstream.
 func TestOpenStreamsDoNotCountAsConnections(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
-routes: [{path: "/*", upstream: "${UPSTREAM}", auth_required: false, connections: {max: 4, max_per_client: 2, wait_ms: 0}}]
+	node, upstream := nodetest.Start(t, `
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    connections: {max: 4, max_per_client: 2, wait_ms: 0}
 `, "max_connections_per_client: 3")
+
 	for range 10 {
-		_, r := nodetest.Dial(t, n, "GET /ws HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
-		if resp, err := http.ReadResponse(r, nil); err != nil || resp.StatusCode != http.StatusSwitchingProtocols {
-			t.Fatalf("got %v and %v, want a WebSocket", resp, err)
-		}
+		_, r := nodetest.Dial(t, node, "GET /ws HTTP/1.1\r\nHost: a\r\n"+upgradeHeaders+"\r\n")
+		expectResponse(t, r, http.StatusSwitchingProtocols)
 	}
+
+	// From now on, the upstream begins endless responses of the type that the client accepts.
 	end := make(chan struct{})
 	defer close(end)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
@@ -216,17 +220,17 @@ routes: [{path: "/*", upstream: "${UPSTREAM}", auth_required: false, connections
 		_ = http.NewResponseController(w).Flush()
 		<-end
 	})
-	open := func(accept string, want int) {
+	open := func(contentType string, wantStatus int) {
 		t.Helper()
-		_, r := nodetest.Dial(t, n, "GET /events HTTP/1.1\r\nHost: a\r\nAccept: "+accept+"\r\n\r\n")
-		if resp, err := http.ReadResponse(r, nil); err != nil || resp.StatusCode != want {
-			t.Errorf("got %v and %v, want %d", resp, err, want)
-		}
+		_, r := nodetest.Dial(t, node, "GET /events HTTP/1.1\r\nHost: a\r\nAccept: "+contentType+"\r\n\r\n")
+		expectResponse(t, r, wantStatus)
 	}
 	for range 10 {
 		open("text/event-stream", 200)
 	}
-	open("text/plain", 200) // slow downloads could keep others out
+
+	// Slow downloads could keep others out, so they do count toward max_per_client.
+	open("text/plain", 200)
 	open("text/plain", 200)
 	open("text/plain", 429)
 }
@@ -234,17 +238,19 @@ routes: [{path: "/*", upstream: "${UPSTREAM}", auth_required: false, connections
 // Open WebSockets hold permits of max_in_flight, of which one address gets a quarter.
 func TestOpenWebSocketsOfOneClientAreLimited(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
-routes: [{path: "/*", upstream: "${UPSTREAM}", auth_required: false, connections: {max: 8, max_per_client: 2}}]
+	node, _ := nodetest.Start(t, `
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    connections: {max: 8, max_per_client: 2}
 `, "max_in_flight: 40")
-	for i := range 11 {
-		want := http.StatusSwitchingProtocols
-		if i == 10 {
-			want = http.StatusTooManyRequests
-		}
-		_, r := nodetest.Dial(t, n, "GET /ws HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")
-		if resp, err := http.ReadResponse(r, nil); err != nil || resp.StatusCode != want {
-			t.Errorf("WebSocket %d: got %v and %v, want %d", i+1, resp, err, want)
-		}
+	const request = "GET /ws HTTP/1.1\r\nHost: a\r\n" + upgradeHeaders + "\r\n"
+
+	for range 40 / 4 {
+		_, r := nodetest.Dial(t, node, request)
+		expectResponse(t, r, http.StatusSwitchingProtocols)
 	}
+
+	_, r := nodetest.Dial(t, node, request)
+	expectResponse(t, r, http.StatusTooManyRequests)
 }
