@@ -444,6 +444,7 @@ func TestUpstreamRespondsBeforeItHasReadTheBody(t *testing.T) {
 func TestUploadContinuesAfterInterimResponse(t *testing.T) {
 	t.Parallel()
 	for name, respondEarly := range map[string]func(http.ResponseWriter){
+		"103": func(w http.ResponseWriter) { w.WriteHeader(http.StatusEarlyHints) }, // only browsers would get it
 		"the header of a 200": func(w http.ResponseWriter) {
 			_ = http.NewResponseController(w).EnableFullDuplex()
 			w.WriteHeader(http.StatusOK)

@@ -110,7 +110,7 @@ func TestTLSPortServesBothProtocolsButNoOldTLS(t *testing.T) {
 	})
 
 	t.Run("TLS 1.1", func(t *testing.T) {
-		config := &tls.Config{RootCAs: node.roots, MaxVersion: tls.VersionTLS11}
+		config := &tls.Config{RootCAs: node.roots, MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS11}
 
 		if _, err := tryTLS(t, node.Node, config); err == nil {
 			t.Error("the handshake has succeeded")
