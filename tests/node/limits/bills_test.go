@@ -12,19 +12,23 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// expectBill waits until the given number of requests have finished, and checks what a user has used of "calls".
-func expectBill(t *testing.T, n *harness.Node, requests int, user string, want int) {
+// bill is what a user has used of the limit "calls", after all their requests so far.
+type bill struct{ requests, used int }
+
+// expectBill waits until that many requests of the user have finished, and checks the usage.
+func expectBill(t *testing.T, node *harness.Node, user string, want bill) {
 	t.Helper()
 	testutil.Eventually(t, "all requests are settled", func() bool {
-		return strings.Count(n.Log.String(), `"user":"`+user+`"`) == requests
+		return strings.Count(node.Log.String(), `"user":"`+user+`"`) == want.requests
 	})
 
-	if got := nodetest.LimitOf(n, t, "calls", user).Used; got != want {
-		t.Errorf("%s is billed %d, want %d", user, got, want)
+	if got := nodetest.LimitOf(node, t, "calls", user).Used; got != want.used {
+		t.Errorf("%s is billed %d, want %d", user, got, want.used)
 	}
 }
 
-// One request costs 5,000, and ten report no cost.
+// One request costs 5,000, and ten report no cost. Each of those ten costs the configured cost, and not an average of
+// the earlier ones.
 func TestBillDoesNotDependOnTheOrderOfRequests(t *testing.T) {
 	t.Parallel()
 	respond := func(w http.ResponseWriter, r *http.Request) {
@@ -44,86 +48,107 @@ func TestBillDoesNotDependOnTheOrderOfRequests(t *testing.T) {
 		}
 	}
 
-	f := func(limit, cheapPath string, want int) {
-		t.Run(testutil.CaseName(limit, cheapPath), func(t *testing.T) {
-			t.Parallel()
-			n, upstream := nodetest.Start(t, fmt.Sprintf(`
-routes:
-  - {path: "/*", upstream: "${UPSTREAM}", auth_required: true, breaker: off, rate_limit: {name: calls, key_by: user, %s, per: month}}
-`, limit))
-			upstream.Handle(respond)
-
-			const prompt = "?q=hello" // a GET without one is free under llm_tokens
-
-			ann := bearer(t, claims{"sub": "ann"})
-			n.Get("/expensive"+prompt, ann...)
-			expectBill(t, n, 1, "ann", 5000)
-			statuses(n, cheapPath+prompt, 10, ann...)
-			expectBill(t, n, 11, "ann", want)
-
-			bob := bearer(t, claims{"sub": "bob"})
-			statuses(n, cheapPath+prompt, 10, bob...)
-			n.Get("/expensive"+prompt, bob...)
-			expectBill(t, n, 11, "bob", want)
-		})
+	tests := []struct {
+		costFrom  string
+		cost      int
+		cheapPath string
+		want      int
+	}{
+		{costFrom: "header:X-Cost", cost: 1, cheapPath: "/poll", want: 5000 + 10*1},
+		{costFrom: "header:X-Cost", cost: 1, cheapPath: "/unchanged", want: 5000 + 10*1},
+		{costFrom: "header:X-Cost", cost: 1, cheapPath: "/negative", want: 5000 + 10*1},
+		{costFrom: "json:usage.total_tokens", cost: 100, cheapPath: "/poll", want: 5000 + 10*100},
+		{costFrom: "llm_tokens", cost: 100, cheapPath: "/broken", want: 5000 + 10*100},
 	}
+	for _, quota := range []string{"unlimited", "1000000"} {
+		for _, test := range tests {
+			t.Run(testutil.CaseName(quota, test.costFrom, test.cheapPath), func(t *testing.T) {
+				t.Parallel()
+				node, upstream := nodetest.Start(t, fmt.Sprintf(`
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    breaker: off
+    rate_limit: {name: calls, key_by: user, quota: %s, per: month, cost: %d, cost_from: %q}
+`, quota, test.cost, test.costFrom))
+				upstream.Handle(respond)
+				const prompt = "?q=hello" // a GET without one is free under llm_tokens
 
-	for _, quota := range []string{"quota: unlimited", "quota: 1000000"} {
-		f(quota+`, cost_from: "header:X-Cost"`, "/poll", 5010)
-		f(quota+`, cost_from: "header:X-Cost"`, "/unchanged", 5010)
-		f(quota+`, cost_from: "header:X-Cost"`, "/negative", 5010)
-		f(quota+`, cost: 100, cost_from: "json:usage.total_tokens"`, "/poll", 6000)
-		f(quota+`, cost: 100, cost_from: llm_tokens`, "/broken", 6000)
+				// Ann sends the expensive request first.
+				ann := bearer(t, claims{"sub": "ann"})
+				node.Get("/expensive"+prompt, ann...)
+				expectBill(t, node, "ann", bill{requests: 1, used: 5000})
+				statuses(node, test.cheapPath+prompt, 10, ann...)
+				expectBill(t, node, "ann", bill{requests: 11, used: test.want})
+
+				// Bob sends it last.
+				bob := bearer(t, claims{"sub": "bob"})
+				statuses(node, test.cheapPath+prompt, 10, bob...)
+				node.Get("/expensive"+prompt, bob...)
+				expectBill(t, node, "bob", bill{requests: 11, used: test.want})
+			})
+		}
 	}
 }
 
-// If the node crashed now, the reservation would stay on the bill.
+// A request in flight reserves only the configured cost of 1. If the node crashed, a reservation of the caller's
+// average cost would stay on the bill.
 func TestUnlimitedQuotaReservesNoAverage(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 routes:
-  - {path: "/*", upstream: "${UPSTREAM}", auth_required: true, rate_limit: {name: calls, key_by: user, quota: unlimited, per: month, cost_from: "header:X-Cost"}}
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit: {name: calls, key_by: user, quota: unlimited, per: month, cost_from: "header:X-Cost"}
 `)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X-Cost", "5000") })
 	ann := bearer(t, claims{"sub": "ann"})
-	n.Get("/expensive", ann...)
-	expectBill(t, n, 1, "ann", 5000)
+	node.Get("/expensive", ann...)
+	expectBill(t, node, "ann", bill{requests: 1, used: 5000})
 
-	release := nodetest.HoldRequest(t, n, upstream, "/running", ann...)
+	release := nodetest.HoldRequest(t, node, upstream, "/running", ann...)
 	defer release()
 
-	expectBill(t, n, 1, "ann", 5001)
+	expectBill(t, node, "ann", bill{requests: 1, used: 5000 + 1})
 }
 
 func TestBytesFromTheCacheAreBilled(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 routes:
-  - {path: "/*", upstream: "${UPSTREAM}", auth_required: true, cache: {}, rate_limit: {name: calls, key_by: user, quota: 50000, per: month, cost_from: bytes}}
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    cache: {}
+    rate_limit: {name: calls, key_by: user, quota: 50000, per: month, cost_from: bytes}
 `)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Cache-Control", "public, max-age=600")
 		_, _ = w.Write(make([]byte, 10_000))
 	})
-	n.Get("/file", bearer(t, claims{"sub": "ann"})...)
-	expectBill(t, n, 1, "ann", 10_000)
+	node.Get("/file", bearer(t, claims{"sub": "ann"})...)
+	expectBill(t, node, "ann", bill{requests: 1, used: 10_000})
 
+	// Five hits use up bob's quota.
 	bob := bearer(t, claims{"sub": "bob"})
 	for i := 1; i <= 5; i++ {
-		if got := n.Get("/file", bob...).Header.Get("Cache-Status"); !strings.Contains(got, "hit") {
+		if got := node.Get("/file", bob...).Header.Get("Cache-Status"); !strings.Contains(got, "hit") {
 			t.Fatalf("got the Cache-Status %q, want a hit", got)
 		}
-		expectBill(t, n, i, "bob", i*10_000)
+		expectBill(t, node, "bob", bill{requests: i, used: i * 10_000})
 	}
 
-	if got := n.Get("/file", bob...).Status; got != http.StatusTooManyRequests {
+	if got := node.Get("/file", bob...).Status; got != http.StatusTooManyRequests {
 		t.Errorf("got %d beyond the quota, want 429", got)
 	}
 }
 
+// Each request costs 10, even for ann, whose claim gives her a quota of only 1. The shadow limit rejects none of them.
 func TestClaimBelowTheCostMakesNoRequestCheaper(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 routes:
   - path: /a
     respond: {}
@@ -132,25 +157,26 @@ routes:
 `)
 
 	for user, claim := range map[string]int{"ann": 1, "bob": 20} {
-		statuses(n, "/a", 5, bearer(t, claims{"sub": user, "quota": claim})...)
-		expectBill(t, n, 5, user, 50)
+		statuses(node, "/a", 5, bearer(t, claims{"sub": user, "quota": claim})...)
+		expectBill(t, node, user, bill{requests: 5, used: 5 * 10})
 	}
 }
 
+// Another route charges 100 to the same quota. A claim of 5 must not be rounded up to that cost.
 func TestExpensiveRouteDoesNotRaiseAClaim(t *testing.T) {
 	t.Parallel()
-	const limit = `name: calls, key_by: user, quota: 1000, per: month, number_from: "claim:quota"`
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 defaults: {upstream: "${UPSTREAM}", auth_required: true}
 routes:
-  - {path: /export, rate_limit: {`+limit+`, cost: 100}}
-  - {path: /cheap, rate_limit: {`+limit+`}}
+  - path: /export
+    rate_limit: {name: calls, key_by: user, quota: 1000, per: month, number_from: "claim:quota", cost: 100}
+  - path: /cheap
+    rate_limit: {name: calls, key_by: user, quota: 1000, per: month, number_from: "claim:quota"}
 `)
 
-	if got := statuses(n, "/cheap", 7, bearer(t, claims{"sub": "ann", "quota": 5})...); got != "5×200 2×429" {
-		t.Errorf("got %s, want the 5 requests of the claim", got)
-	}
-	if got := nodetest.LimitOf(n, t, "calls", "ann").Capacity; got != 5 {
+	expectStatuses(t, node, "/cheap", 7, "5×200 2×429", bearer(t, claims{"sub": "ann", "quota": 5})...)
+
+	if got := nodetest.LimitOf(node, t, "calls", "ann").Capacity; got != 5 {
 		t.Errorf("a lookup shows the quota %d, want 5", got)
 	}
 }

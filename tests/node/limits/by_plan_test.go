@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -14,26 +15,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-// claims are the claims of a token, besides those that make it valid.
-type claims = map[string]any
-
-// bearer returns the headers of a request with these claims.
-func bearer(t *testing.T, c claims) []string {
-	t.Helper()
-	return []string{"Authorization", nodetest.TokenWith(t, c)}
-}
-
-// expectStatuses sends requests, and compares the result of [statuses].
-func expectStatuses(t *testing.T, n *harness.Node, path string, requests int, headers []string, want string) {
-	t.Helper()
-	if got := statuses(n, path, requests, headers...); got != want {
-		t.Errorf("%s: got %s, want %s", path, got, want)
-	}
-}
-
+// The claim "plan" selects the plan, or else the first rule that matches. The access log shows the result.
 func TestSelectionOfThePlan(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 api_keys: [{name: shop, hash: "`+nodetest.KeyHash("key")+`"}]
 plans: {default: [], pro: [], office: [], staff: [], machines: []}
 plan_rules:
@@ -48,11 +33,11 @@ routes:
 	requests := 0
 	f := func(name string, headers []string, want string) {
 		t.Run(name, func(t *testing.T) {
-			requests++
+			requests++ // gives each case its own path, to find its log line
 			path := fmt.Sprint("/", requests)
-			n.For(t).Get(path, headers...)
+			node.For(t).Get(path, headers...)
 
-			_, line := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, n, `"path":"`+path+`"`))
+			_, line := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, node, `"path":"`+path+`"`))
 			if got, _ := line["plan"].(string); got != want {
 				t.Errorf("got the plan %q, want %q", got, want)
 			}
@@ -78,29 +63,29 @@ routes:
 	f("a group with a longer name", bearer(t, claims{"groups": "not-premium"}), "default")
 	f("headers", append(bearer(t, nil), "Plan", "pro", "X-Plan", "pro", "Groups", "premium"), "default")
 	f("a forged address", []string{"X-Forwarded-For", "10.1.2.3, 203.0.113.9"}, "")
-	forged := harness.SignToken(t, "HS256", "not the secret of the gateway, but long", claims{"sub": "x", "plan": "pro"})
+	const otherSecret = "not the secret of the gateway, but long"
+	forged := harness.SignToken(t, "HS256", otherSecret, claims{"sub": "x", "plan": "pro"})
 	f("a forged token", []string{"Authorization", "Bearer " + forged}, "")
 }
 
 // The conditions of rules and the requirements of routes are evaluated together, and must not be mixed up.
 func TestRulesBesideRequirements(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 plans: {default: [{quota: 1, per: day}], pro: []}
 plan_rules: [{plan: pro, claims: {groups: premium}}]
 routes:
   - {path: /admin, upstream: "${UPSTREAM}", auth_required: true, require: {claims: {groups: admin}}}
 `)
 
-	expectStatuses(t, n, "/admin", 2, bearer(t, claims{"sub": "ann", "groups": "premium"}), "2×403")
-	expectStatuses(t, n, "/admin", 2, bearer(t, claims{"sub": "bob", "groups": "admin"}), "1×200 1×429")
+	// Ann meets the rule, but not the requirement. Bob meets only the requirement, so he has the default plan.
+	expectStatuses(t, node, "/admin", 2, "2×403", bearer(t, claims{"sub": "ann", "groups": "premium"})...)
+	expectStatuses(t, node, "/admin", 2, "1×200 1×429", bearer(t, claims{"sub": "bob", "groups": "admin"})...)
 }
 
 func TestRuleTrustsOnlyItsIssuers(t *testing.T) {
 	t.Parallel()
-	n := harness.Start(t, `
-server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
-admin: {port: 0}
+	node, _ := nodetest.Start(t, `
 jwt:
   - {name: own, issuer: api-gateway, user_prefix: "", secret: `+harness.Secret+`}
   - {name: partners, issuer: partner, user_prefix: "partner:", secret: `+harness.Secret+`}
@@ -110,13 +95,15 @@ routes:
   - {path: /a, respond: {}, auth_required: true, rate_limit: {key_by: user, rate: 1, per: day, by_plan: {pro: 3}}}
 `)
 
-	expectStatuses(t, n, "/a", 4, bearer(t, claims{"groups": "premium"}), "3×200 1×429")
-	expectStatuses(t, n, "/a", 4, bearer(t, claims{"groups": "premium", "iss": "partner"}), "1×200 3×429")
+	expectStatuses(t, node, "/a", 4, "3×200 1×429", bearer(t, claims{"groups": "premium"})...)
+	expectStatuses(t, node, "/a", 4, "1×200 3×429", bearer(t, claims{"groups": "premium", "iss": "partner"})...)
 }
 
-func TestNumberOfTheCaller(t *testing.T) {
+// A caller's rate comes from their claim, or else from their plan, or else from the limit. The burst scales with it, so
+// here it is always twice the rate.
+func TestCallerGetsTheRateOfTheirClaimOrPlan(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 plans: {default: [], trial: [], pro: [], office: []}
 routes:
   - path: /a
@@ -128,92 +115,102 @@ routes:
       burst: 2
       per: day
       by_plan: {default: 2, pro: 3, office: unlimited}
-      number_from: "claim:n"
+      number_from: "claim:rate"
 `)
 
-	f := func(name string, headers []string, wantStatuses, wantLimit string) {
+	f := func(name string, headers []string, wantBurst int) {
 		t.Run(name, func(t *testing.T) {
-			expectStatuses(t, n.For(t), "/a", 10, headers, wantStatuses)
+			want := fmt.Sprintf("%d×200 %d×429", wantBurst, 10-wantBurst)
+			expectStatuses(t, node.For(t), "/a", 10, want, headers...)
 
-			h := n.For(t).Get("/a", headers...).Header
-			policy := h.Get("Ratelimit-Policy")
-			if got := h.Get("X-Ratelimit-Limit"); got != wantLimit || (got != "" && !strings.Contains(policy, ";q="+got+";")) {
-				t.Errorf("got the limit %q and the policy %q, want %q", got, policy, wantLimit)
+			resp := node.For(t).Get("/a", headers...)
+			checkHeaders(t, name, resp.Header, map[string]string{"X-RateLimit-Limit": strconv.Itoa(wantBurst)})
+			if got := resp.Header.Get("RateLimit-Policy"); !strings.Contains(got, fmt.Sprintf(";q=%d;", wantBurst)) {
+				t.Errorf("got the policy %q, want q=%d", got, wantBurst)
 			}
 		})
 	}
 
-	f("anonymous", nil, "2×200 8×429", "2")
-	f("a plan that is not listed", userOf(t, "tim", "trial"), "2×200 8×429", "2")
-	f("default", userOf(t, "ann", ""), "4×200 6×429", "4")
-	f("pro", userOf(t, "paul", "pro"), "6×200 4×429", "6")
-	f("unlimited", userOf(t, "olga", "office"), "10×200", "")
-	f("a claim beats the plan", bearer(t, claims{"sub": "nina", "plan": "pro", "n": 4}), "8×200 2×429", "8")
-	f("a claim beats unlimited", bearer(t, claims{"sub": "nico", "plan": "office", "n": 1}), "2×200 8×429", "2")
+	f("anonymous", nil, 2*1)
+	f("a plan that is not listed", bearer(t, claims{"sub": "tim", "plan": "trial"}), 2*1)
+	f("default", bearer(t, claims{"sub": "ann"}), 2*2)
+	f("pro", bearer(t, claims{"sub": "paul", "plan": "pro"}), 2*3)
+	f("a claim beats the plan", bearer(t, claims{"sub": "nina", "plan": "pro", "rate": 4}), 2*4)
+	f("a claim beats unlimited", bearer(t, claims{"sub": "nico", "plan": "office", "rate": 1}), 2*1)
 
+	unlimited := bearer(t, claims{"sub": "olga", "plan": "office"})
+	expectStatuses(t, node, "/a", 10, "10×200", unlimited...)
+	checkHeaders(t, "unlimited", node.Get("/a", unlimited...).Header, map[string]string{"X-RateLimit-Limit": ""})
+
+	// The log explains a rejection with the numbers of the plan.
 	const cause = `routes[0].rate_limit is {key_by: user, rate: 3, per: day, burst: 6} for the plan pro`
-	nodetest.WaitForLog(t, n, `"user":"paul"`, `"plan":"pro"`, cause)
+	nodetest.WaitForLog(t, node, `"user":"paul"`, `"plan":"pro"`, cause)
 }
 
 func TestUpgradeTakesEffectWithTheNextRequest(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 plans: {default: [], pro: []}
 defaults: {upstream: "${UPSTREAM}", auth_required: true}
 routes:
   - {path: /rate, rate_limit: {key_by: user, rate: 2, per: day, by_plan: {pro: 5}}}
   - {path: /quota, rate_limit: {name: q, key_by: user, quota: 2, per: day, by_plan: {pro: 5}}}
 `)
-	before := userOf(t, "ann", "")
-	after := userOf(t, "ann", "pro")
+	before := bearer(t, claims{"sub": "ann"})
+	after := bearer(t, claims{"sub": "ann", "plan": "pro"})
 
-	expectStatuses(t, n, "/rate", 3, before, "2×200 1×429")
-	expectStatuses(t, n, "/rate", 6, after, "5×200 1×429")
+	// A rate starts with a full bucket in the new plan.
+	expectStatuses(t, node, "/rate", 3, "2×200 1×429", before...)
+	expectStatuses(t, node, "/rate", 6, "5×200 1×429", after...)
 
 	// The quota keeps its usage, so switching between the two tokens gains nothing.
-	expectStatuses(t, n, "/quota", 3, before, "2×200 1×429")
-	expectStatuses(t, n, "/quota", 6, after, "3×200 3×429")
-	expectStatuses(t, n, "/quota", 1, before, "1×429")
+	expectStatuses(t, node, "/quota", 3, "2×200 1×429", before...)
+	expectStatuses(t, node, "/quota", 6, "3×200 3×429", after...)
+	expectStatuses(t, node, "/quota", 1, "1×429", before...)
 
 	// A reload keeps the buckets of each plan.
-	if err := n.Gateway.Reload(); err != nil {
+	if err := node.Gateway.Reload(); err != nil {
 		t.Fatal(err)
 	}
-	expectStatuses(t, n, "/rate", 1, after, "1×429")
+	expectStatuses(t, node, "/rate", 1, "1×429", after...)
 }
 
 // Users behind one address have different plans. In a shared bucket, the slower plan would empty it for both.
 func TestRateHasBucketsForEachPlan(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 plans: {default: [], pro: []}
 routes:
-  - {path: /a, upstream: "${UPSTREAM}", auth_optional: true, rate_limit: {name: r, key_by: ip, rate: 1, per: day, by_plan: {pro: 4}}}
+  - path: /a
+    upstream: "${UPSTREAM}"
+    auth_optional: true
+    rate_limit: {name: r, key_by: ip, rate: 1, per: day, by_plan: {pro: 4}}
 `)
 
-	expectStatuses(t, n, "/a", 2, userOf(t, "ann", ""), "1×200 1×429")
-	expectStatuses(t, n, "/a", 5, userOf(t, "paul", "pro"), "4×200 1×429")
+	expectStatuses(t, node, "/a", 2, "1×200 1×429", bearer(t, claims{"sub": "ann"})...)
+	expectStatuses(t, node, "/a", 5, "4×200 1×429", bearer(t, claims{"sub": "paul", "plan": "pro"})...)
 
 	// The limit of 1 is not the rate for failed logins.
-	expectStatuses(t, n, "/a", 3, []string{"Authorization", "Bearer wrong"}, "3×401")
+	expectStatuses(t, node, "/a", 3, "3×401", "Authorization", "Bearer wrong")
 
 	// An operator finds the bucket by the ID in the refusal.
 	var refusals []struct{ Plan, Limit string }
-	n.AdminRequest(http.MethodGet, "/refusals", "").JSON(t, &refusals)
+	node.AdminRequest(http.MethodGet, "/refusals", "").JSON(t, &refusals)
 	id := ""
 	for _, r := range refusals {
 		if r.Plan == "pro" {
 			id = r.Limit
 		}
 	}
-	if got := nodetest.LimitOf(n, t, url.PathEscape(id), "127.0.0.1"); got.Used != 4 || got.Capacity != 4 {
+	if got := nodetest.LimitOf(node, t, url.PathEscape(id), "127.0.0.1"); got.Used != 4 || got.Capacity != 4 {
 		t.Errorf("%q: got %+v, want 4 of 4", id, got)
 	}
 }
 
+// Ann and Paul share an address and a team, which are the keys of these limits. But they have different plans.
 func TestCallerCannotUseUpTheLimitOfAnotherPlan(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 plans: {default: [], pro: []}
 defaults: {upstream: "${UPSTREAM}", auth_required: true}
 routes:
@@ -223,16 +220,17 @@ routes:
 	ann := bearer(t, claims{"sub": "ann", "team": "a"})
 	paul := bearer(t, claims{"sub": "paul", "team": "a", "plan": "pro"})
 
-	expectStatuses(t, n, "/quota", 5, paul, "5×200")
-	expectStatuses(t, n, "/quota", 3, ann, "2×200 1×429")
+	expectStatuses(t, node, "/quota", 5, "5×200", paul...)
+	expectStatuses(t, node, "/quota", 3, "2×200 1×429", ann...)
 
-	defer nodetest.HoldRequest(t, n, upstream, "/permits", paul...)()
-	expectStatuses(t, n, "/permits", 1, ann, "1×200")
+	defer nodetest.HoldRequest(t, node, upstream, "/permits", paul...)()
+	expectStatuses(t, node, "/permits", 1, "1×200", ann...)
 }
 
+// Two routes charge different costs to one quota, whose size depends on the plan.
 func TestCreditsWithTiers(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 plans: {default: [], pro: []}
 x-credits: &credits {name: credits, key_by: user, quota: 12, per: month, by_plan: {pro: 33}}
 defaults: {upstream: "${UPSTREAM}", auth_required: true}
@@ -240,22 +238,26 @@ routes:
   - {path: /search, rate_limit: {<<: *credits, cost: 10}}
   - {path: /lookup, rate_limit: *credits}
 `)
-	ann := userOf(t, "ann", "")
-	paul := userOf(t, "paul", "pro")
+	ann := bearer(t, claims{"sub": "ann"})
+	paul := bearer(t, claims{"sub": "paul", "plan": "pro"})
 
-	expectStatuses(t, n, "/search", 4, ann, "1×200 3×429")
-	expectStatuses(t, n, "/lookup", 4, ann, "2×200 2×429")
-	expectStatuses(t, n, "/search", 4, paul, "3×200 1×429")
-	expectStatuses(t, n, "/lookup", 4, paul, "3×200 1×429")
+	// 12 credits are one search and two lookups.
+	expectStatuses(t, node, "/search", 4, "1×200 3×429", ann...)
+	expectStatuses(t, node, "/lookup", 4, "2×200 2×429", ann...)
 
-	if got := nodetest.LimitOf(n, t, "credits", "paul"); got.Used != 33 || got.Capacity != 33 {
+	// 33 credits are three searches and three lookups.
+	expectStatuses(t, node, "/search", 4, "3×200 1×429", paul...)
+	expectStatuses(t, node, "/lookup", 4, "3×200 1×429", paul...)
+
+	if got := nodetest.LimitOf(node, t, "credits", "paul"); got.Used != 33 || got.Capacity != 33 {
 		t.Errorf("got %+v, want 33 of 33 used", got)
 	}
 }
 
+// A user whose quota is used up can still pay, but cannot reach a metered route through a route with plans: off.
 func TestRouteWithPlansOff(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 plans: {default: [{quota: 2, per: day}]}
 defaults: {upstream: "${UPSTREAM}", auth_required: true}
 routes:
@@ -267,12 +269,14 @@ routes:
   - {path: /billing/report.php}
   - {path: /invoice, plans: off, rate_limit: {key_by: user, rate: 1, per: day, by_plan: {default: 3}}}
 `)
-	ann := userOf(t, "ann", "")
+	ann := bearer(t, claims{"sub": "ann"})
 
-	expectStatuses(t, n, "/billing/pay", 3, ann, "3×200") // uses no quota
-	expectStatuses(t, n, "/api", 3, ann, "2×200 1×429")
-	expectStatuses(t, n, "/billing/pay", 3, ann, "3×200") // needs no quota
-	expectStatuses(t, n, "/invoice", 4, ann, "3×200 1×429")
+	expectStatuses(t, node, "/billing/pay", 3, "3×200", ann...) // uses no quota
+	expectStatuses(t, node, "/api", 3, "2×200 1×429", ann...)
+	expectStatuses(t, node, "/billing/pay", 3, "3×200", ann...) // needs no quota
+
+	// by_plan still applies to the route's own limit.
+	expectStatuses(t, node, "/invoice", 4, "3×200 1×429", ann...)
 
 	// The upstream may serve these requests like those on a route with plans, so they must not be free.
 	for _, line := range []string{
@@ -280,15 +284,16 @@ routes:
 		"POST /billing/report", "GET /billing/report.php/x",
 	} {
 		request := fmt.Sprintf("%s HTTP/1.1\r\nHost: a\r\n%s: %s\r\n\r\n", line, ann[0], ann[1])
-		if resp := harness.RequestRaw(t, n.Addr, request); resp.Status == http.StatusOK {
+		if resp := harness.RequestRaw(t, node.Addr, request); resp.Status == http.StatusOK {
 			t.Errorf("%s is served without a quota", line)
 		}
 	}
 }
 
+// A narrower route with plans guards its path against other methods. A broader one must not, or nobody could pay.
 func TestBroaderRouteWithPlansDoesNotGuardTheBillingPage(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 plans: {default: [{quota: 2, per: day}]}
 defaults: {upstream: "${UPSTREAM}", auth_required: true}
 routes:
@@ -296,7 +301,7 @@ routes:
   - {path: "/billing/*", plans: off}
 `)
 
-	resp := harness.Request(t, http.MethodPost, n.URL("/billing/pay"), "", userOf(t, "ann", "")...)
+	resp := harness.Request(t, http.MethodPost, node.URL("/billing/pay"), "", bearer(t, claims{"sub": "ann"})...)
 	if resp.Status != http.StatusOK {
 		t.Errorf("got %d, want 200", resp.Status)
 	}
@@ -309,12 +314,15 @@ func TestMiddlewareSelectsThePlan(t *testing.T) {
 		middleware.SetUser(c, "ann", map[string]string{"groups": "premium"})
 		return c.Next()
 	}
-	n := nodetest.StartWithMiddleware(t, `
+	node := nodetest.StartWithMiddleware(t, `
 plans: {default: [], pro: []}
 plan_rules: [{plan: pro, claims: {groups: premium}}]
 routes:
-  - {path: /a, upstream: "${UPSTREAM}", middleware: [login], rate_limit: {key_by: ip, rate: 1, per: day, by_plan: {pro: 3}}}
+  - path: /a
+    upstream: "${UPSTREAM}"
+    middleware: [login]
+    rate_limit: {key_by: ip, rate: 1, per: day, by_plan: {pro: 3}}
 `, middleware.Handlers{"login": login})
 
-	expectStatuses(t, n, "/a", 4, nil, "3×200 1×429")
+	expectStatuses(t, node, "/a", 4, "3×200 1×429")
 }

@@ -11,7 +11,7 @@ import (
 // What the gateway has measured is billed in full. An absurd number from the upstream costs only the whole quota.
 func TestOnlyReportedCostsAreCapped(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes:
+	node, upstream := nodetest.Start(t, `routes:
   - path: /a
     upstream: "${UPSTREAM}"
     rate_limit:
@@ -24,11 +24,17 @@ func TestOnlyReportedCostsAreCapped(t *testing.T) {
 		_, _ = w.Write(make([]byte, 180_000))
 	})
 
-	n.Get("/a")
-	nodetest.WaitForLog(t, n, `"path":"/a"`)
+	node.Get("/a")
+	nodetest.WaitForLog(t, node, `"path":"/a"`)
 
-	used := func(limit string) int { return nodetest.LimitOf(n, t, limit, "127.0.0.1").Used }
-	if traffic, ms, reported := used("traffic"), used("time"), used("reported"); traffic != 180_000 || ms < 20 || reported != 100_000 {
-		t.Errorf("%d bytes, %d ms and %d reported tokens are billed; want 180000, at least 20, and 100000", traffic, ms, reported)
+	used := func(limit string) int { return nodetest.LimitOf(node, t, limit, "127.0.0.1").Used }
+	if got := used("traffic"); got != 180_000 {
+		t.Errorf("%d bytes are billed, want all 180000", got)
+	}
+	if got := used("time"); got < 20 {
+		t.Errorf("%d ms are billed, want at least 20", got)
+	}
+	if got := used("reported"); got != 100_000 {
+		t.Errorf("%d reported tokens are billed, want the quota of 100000", got)
 	}
 }

@@ -10,106 +10,296 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-// freeWorkCase compares a warning with what a node does.
+// freeWorkCase compares a warning with what a node does. *quota in its configuration allows one request for each user.
 type freeWorkCase struct {
-	config     string
-	request    string
-	wantStatus int // of the second request
-	wantWarn   bool
+	name    string
+	config  string
+	request string // method and path
+
+	wantStatus  int // of the second request; 200 means that it has escaped the quota
+	wantWarning bool
 }
 
+// check sends the request twice, and looks for a configuration warning that contains the text.
 func (c freeWorkCase) check(t *testing.T, warning string, headers ...string) {
 	t.Helper()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 defaults: {upstream: "${UPSTREAM}"}
 x-quota: &quota {name: calls, key_by: user, quota: 1, per: month}
 `+c.config)
 
 	method, path, _ := strings.Cut(c.request, " ")
-	harness.Request(t, method, n.URL(path), "", headers...)
-	if got := harness.Request(t, method, n.URL(path), "", headers...).Status; got != c.wantStatus {
+	harness.Request(t, method, node.URL(path), "", headers...)
+	if got := harness.Request(t, method, node.URL(path), "", headers...).Status; got != c.wantStatus {
 		t.Errorf("got status %d, want %d", got, c.wantStatus)
 	}
 
 	var view struct{ Warnings []string }
-	n.AdminRequest(http.MethodGet, "/cluster", "").JSON(t, &view)
+	node.AdminRequest(http.MethodGet, "/cluster", "").JSON(t, &view)
 	got := slices.ContainsFunc(view.Warnings, func(text string) bool { return strings.Contains(text, warning) })
-	if got != c.wantWarn {
-		t.Errorf("warns: got %t, want %t: %q", got, c.wantWarn, view.Warnings)
+	if got != c.wantWarning {
+		t.Errorf("got the warnings %q, want one with %q: %t", view.Warnings, warning, c.wantWarning)
 	}
 }
 
-const (
-	warns   = true
-	isQuiet = false
-)
-
+// A request that narrowly misses a route with a quota may reach the same upstream through a broader route, for free.
+// The node warns about such a configuration, unless the request is rejected or is meant to be free.
 func TestWarningAboutNearMissesOfQuotas(t *testing.T) {
 	t.Parallel()
-	f := func(name, config, request string, status int, wantWarn bool) {
-		t.Run(name, func(t *testing.T) {
+	tests := []freeWorkCase{
+		// The request escapes the quota by accident.
+		{
+			name: "method",
+			config: `routes:
+  - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}
+  - {path: /*, auth_required: true}`,
+			request: "POST /export", wantStatus: 200, wantWarning: true,
+		},
+		{
+			name: "rare method",
+			config: `routes:
+  - {path: /a, methods: [GET, POST, PUT, PATCH, DELETE], auth_required: true, rate_limit: *quota}
+  - {path: /*, auth_required: true}`,
+			request: "X /a", wantStatus: 200, wantWarning: true,
+		},
+		{
+			name: "route for preflights",
+			config: `routes:
+  - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}
+  - {path: /export, methods: [OPTIONS]}
+  - {path: /*, auth_required: true}`,
+			request: "POST /export", wantStatus: 200, wantWarning: true,
+		},
+		{
+			name: "host",
+			config: `routes:
+  - {path: /export, methods: [GET], hosts: [127.0.0.1], auth_required: true, rate_limit: *quota}
+  - {path: /*, auth_required: true}`,
+			request: "POST /export", wantStatus: 200, wantWarning: true,
+		},
+		{
+			name: "path info",
+			config: `routes:
+  - {path: /a.php, auth_required: true, rate_limit: *quota}
+  - {path: /*, auth_required: true}`,
+			request: "GET /a.php/x", wantStatus: 200, wantWarning: true,
+		},
+		{
+			name: "more scopes",
+			config: `routes:
+  - {path: /export, methods: [GET], auth_required: true, require: {scope: a}, rate_limit: *quota}
+  - {path: /*, auth_required: true, require: {scope: a b}}`,
+			request: "POST /export", wantStatus: 200, wantWarning: true,
+		},
+		{
+			name: "plan without a quota",
+			config: `routes:
+  - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}
+  - {path: /*, auth_required: true}
+plans: {default: [], pro: *quota}`,
+			request: "POST /export", wantStatus: 200, wantWarning: true,
+		},
+
+		// A quota counts the request.
+		{
+			name: "all methods",
+			config: `routes:
+  - {path: /export, auth_required: true, rate_limit: *quota}
+  - {path: /*, auth_required: true}`,
+			request: "POST /export", wantStatus: 429,
+		},
+		{
+			name: "all paths",
+			config: `routes:
+  - {path: [/a.php, /a.php/*], auth_required: true, rate_limit: *quota}
+  - {path: /*, auth_required: true}`,
+			request: "GET /a.php/x", wantStatus: 429,
+		},
+		{
+			name: "quota on both",
+			config: `routes:
+  - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}
+  - {path: /*, auth_required: true, rate_limit: *quota}`,
+			request: "POST /export", wantStatus: 429,
+		},
+		{
+			name: "global quota",
+			config: `routes:
+  - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}
+  - {path: /*, auth_required: true}
+global_rate_limit: *quota`,
+			request: "POST /export", wantStatus: 429,
+		},
+		{
+			name: "plan with a quota",
+			config: `routes:
+  - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}
+  - {path: /*, auth_required: true}
+plans: {default: *quota}`,
+			request: "POST /export", wantStatus: 429,
+		},
+
+		// The request is rejected, because no broader route is as well protected as the one that it has missed.
+		{
+			name: "no other route",
+			config: `routes:
+  - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}`,
+			request: "POST /export", wantStatus: 405,
+		},
+		{
+			name: "guard by login",
+			config: `routes:
+  - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}
+  - {path: /*}`,
+			request: "POST /export", wantStatus: 405,
+		},
+		{
+			name: "guard by scope",
+			config: `routes:
+  - {path: /export, methods: [GET], auth_required: true, require: {scope: a}, rate_limit: *quota}
+  - {path: /*, auth_required: true}`,
+			request: "POST /export", wantStatus: 405,
+		},
+		{
+			name: "guard by plans",
+			config: `routes:
+  - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}
+  - {path: /*, auth_required: true, plans: off}
+plans: {default: {rps: 9}}`,
+			request: "POST /export", wantStatus: 405,
+		},
+		{
+			name: "guard by lockout",
+			config: `routes:
+  - {path: /export, methods: [GET], rate_limit: [*quota, {rps: 9, cost_from: "status:401"}]}
+  - {path: /*, auth_required: true}`,
+			request: "POST /export", wantStatus: 405,
+		},
+
+		// The request is meant to be free.
+		{
+			name: "other upstream",
+			config: `routes:
+  - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota, upstream: "http://127.0.0.1:1"}
+  - {path: /*, auth_required: true}`,
+			request: "POST /export", wantStatus: 200,
+		},
+		{
+			name: "free methods",
+			config: `routes:
+  - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}
+  - {path: /export, methods: [POST]}
+  - {path: /*, auth_required: true}`,
+			request: "POST /export", wantStatus: 200,
+		},
+		{
+			name: "free paths",
+			config: `routes:
+  - {path: /a.php, auth_required: true, rate_limit: *quota}
+  - {path: /a.php/*}
+  - {path: /*, auth_required: true}`,
+			request: "GET /a.php/x", wantStatus: 200,
+		},
+		{
+			name: "free reading",
+			config: `routes:
+  - {path: /a, methods: [POST], auth_required: true, rate_limit: *quota}
+  - {path: /*, auth_required: true}`,
+			request: "GET /a", wantStatus: 200,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			c := freeWorkCase{config: config, request: request, wantStatus: status, wantWarn: wantWarn}
-			c.check(t, "no quota counts", "Authorization", nodetest.TokenWith(t, map[string]any{"scope": "a b"}))
+			test.check(t, "no quota counts", bearer(t, claims{"scope": "a b"})...)
 		})
 	}
-	routes := func(keys ...string) string { return "routes: [{" + strings.Join(keys, "}, {") + "}]\n" }
-	const (
-		paid    = "auth_required: true, rate_limit: *quota, "
-		export  = paid + "path: /export, methods: [GET]"
-		script  = paid + "path: /a.php"
-		broader = "auth_required: true, path: /*"
-		lockout = `path: /export, methods: [GET], rate_limit: [*quota, {rps: 9, cost_from: "status:401"}]`
-		post    = "POST /export"
-	)
-
-	f("method", routes(export, broader), post, 200, warns)
-	f("rare method", routes(paid+"path: /a, methods: [GET, POST, PUT, PATCH, DELETE]", broader), "X /a", 200, warns)
-	f("route for preflights", routes(export, "path: /export, methods: [OPTIONS]", broader), post, 200, warns)
-	f("host", routes(export+", hosts: [127.0.0.1]", broader), post, 200, warns)
-	f("path info", routes(script, broader), "GET /a.php/x", 200, warns)
-	f("more scopes", routes(export+", require: {scope: a}", broader+", require: {scope: a b}"), post, 200, warns)
-	f("plan without a quota", routes(export, broader)+"plans: {default: [], pro: *quota}", post, 200, warns)
-
-	f("all methods", routes(paid+"path: /export", broader), post, 429, isQuiet)
-	f("all paths", routes(paid+"path: [/a.php, /a.php/*]", broader), "GET /a.php/x", 429, isQuiet)
-	f("quota on both", routes(export, paid+"path: /*"), post, 429, isQuiet)
-	f("global quota", routes(export, broader)+"global_rate_limit: *quota", post, 429, isQuiet)
-	f("plan with a quota", routes(export, broader)+"plans: {default: *quota}", post, 429, isQuiet)
-
-	f("no other route", routes(export), post, 405, isQuiet)
-	f("guard by login", routes(export, "path: /*"), post, 405, isQuiet)
-	f("guard by scope", routes(export+", require: {scope: a}", broader), post, 405, isQuiet)
-	f("guard by plans", routes(export, broader+", plans: off")+"plans: {default: {rps: 9}}", post, 405, isQuiet)
-	f("guard by lockout", routes(lockout, broader), post, 405, isQuiet)
-	f("other upstream", routes(export+`, upstream: "http://127.0.0.1:1"`, broader), post, 200, isQuiet)
-
-	f("free methods", routes(export, "path: /export, methods: [POST]", broader), post, 200, isQuiet)
-	f("free paths", routes(script, "path: /a.php/*", broader), "GET /a.php/x", 200, isQuiet)
-	f("free reading", routes(paid+"path: /a, methods: [POST]", broader), "GET /a", 200, isQuiet)
 }
 
+// On a route with auth_optional, a user escapes their plan by leaving out the token. The node warns about that, unless
+// something else limits anonymous callers, or the route is meant to be free.
 func TestWarningAboutAnonymousCallersUnderPlans(t *testing.T) {
 	t.Parallel()
-	f := func(name, sections, keys string, status int, wantWarn bool) {
-		t.Run(name, func(t *testing.T) {
+	tests := []freeWorkCase{
+		{
+			name: "no limit",
+			config: `
+plans: {default: *quota}
+routes: [{path: /a, auth_optional: true}]`,
+			request: "GET /a", wantStatus: 200, wantWarning: true,
+		},
+		{
+			name: "shadow limit",
+			config: `
+plans: {default: *quota}
+routes: [{path: /a, auth_optional: true, rate_limit: {rate: 1, per: day, shadow: true}}]`,
+			request: "GET /a", wantStatus: 200, wantWarning: true,
+		},
+		{
+			name: "concurrency limit",
+			config: `
+plans: {default: *quota}
+routes: [{path: /a, auth_optional: true, rate_limit: {concurrency: 9}}]`,
+			request: "GET /a", wantStatus: 200, wantWarning: true,
+		},
+		{
+			name: "rate for everybody together",
+			config: `
+plans: {default: *quota}
+global_rate_limit: {rps: 1000}
+routes: [{path: /a, auth_optional: true}]`,
+			request: "GET /a", wantStatus: 200, wantWarning: true,
+		},
+		{
+			name: "plan for an office",
+			config: `
+plans: {default: *quota}
+plan_rules: [{plan: default, addresses: 192.0.2.0/24}]
+routes: [{path: /a, auth_optional: true}]`,
+			request: "GET /a", wantStatus: 200, wantWarning: true,
+		},
+		{
+			name: "the limit that the warning advises",
+			config: `
+plans: {default: *quota}
+routes: [{path: /a, auth_optional: true, rate_limit: {rate: 1, per: day, by_plan: {default: unlimited}}}]`,
+			request: "GET /a", wantStatus: 429,
+		},
+		{
+			name: "global limit by address",
+			config: `
+plans: {default: *quota}
+global_rate_limit: {key_by: ip, rate: 1, per: day}
+routes: [{path: /a, auth_optional: true}]`,
+			request: "GET /a", wantStatus: 429,
+		},
+		{
+			name: "plan for everybody",
+			config: `
+plans: {default: *quota}
+plan_rules: [{plan: default, addresses: [0.0.0.0/0, "::/0"]}]
+routes: [{path: /a, auth_optional: true}]`,
+			request: "GET /a", wantStatus: 429,
+		},
+		{
+			name: "free route",
+			config: `
+plans: {default: *quota}
+routes: [{path: /a, auth_optional: true, plans: off}]`,
+			request: "GET /a", wantStatus: 200,
+		},
+		{
+			name: "plans without limits",
+			config: `
+plans: {default: []}
+routes: [{path: /a, auth_optional: true}]`,
+			request: "GET /a", wantStatus: 200,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			config := sections + "\nroutes: [{path: /a, auth_optional: true, " + keys + "}]"
-			c := freeWorkCase{config: config, request: "GET /a", wantStatus: status, wantWarn: wantWarn}
-			c.check(t, "without credentials")
+			test.check(t, "without credentials")
 		})
 	}
-	const plans = "plans: {default: *quota}\n"
-
-	f("no limit", plans, "", 200, warns)
-	f("shadow limit", plans, "rate_limit: {rate: 1, per: day, shadow: true}", 200, warns)
-	f("concurrency limit", plans, "rate_limit: {concurrency: 9}", 200, warns)
-	f("rate for everybody together", plans+"global_rate_limit: {rps: 1000}", "", 200, warns)
-	f("plan for an office", plans+"plan_rules: [{plan: default, addresses: 192.0.2.0/24}]", "", 200, warns)
-
-	f("advice", plans, "rate_limit: {rate: 1, per: day, by_plan: {default: unlimited}}", 429, isQuiet)
-	f("global limit by address", plans+"global_rate_limit: {key_by: ip, rate: 1, per: day}", "", 429, isQuiet)
-	f("plan for everybody", plans+`plan_rules: [{plan: default, addresses: [0.0.0.0/0, "::/0"]}]`, "", 429, isQuiet)
-	f("free route", plans, "plans: off", 200, isQuiet)
-	f("plans without limits", "plans: {default: []}", "", 200, isQuiet)
 }

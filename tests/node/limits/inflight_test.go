@@ -8,27 +8,24 @@ import (
 )
 
 // Requests above max_in_flight are not charged to any rate limit. Built-in endpoints are not counted.
-func TestMaxInFlight(t *testing.T) {
+func TestRequestsAboveMaxInFlightAreRejectedForFree(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}}]`, "max_in_flight: 1")
-	release := nodetest.HoldRequest(t, n, upstream, "/slow")
+	node, upstream := nodetest.Start(t, `
+routes: [{path: "/slow", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}}]
+`, "max_in_flight: 1")
+	release := nodetest.HoldRequest(t, node, upstream, "/slow")
+
 	for range 3 {
-		resp := n.Get("/slow")
-		if resp.Header.Get("Retry-After") != "1" || resp.Header.Get("X-Ratelimit-Limit") != "" {
-			t.Errorf("the 503 has the headers %v", resp.Header)
-		}
+		resp := node.Get("/slow")
 		resp.CheckProblem(t, 503, "overloaded")
+		checkHeaders(t, "the 503", resp.Header, map[string]string{"Retry-After": "1", "X-RateLimit-Limit": ""})
 	}
-	if got := n.Get("/health").Status; got != 200 {
-		t.Errorf("/health has status %d", got)
-	}
-	if got := release().Status; got != 200 {
-		t.Errorf("status %d for the first request", got)
-	}
-	if got := n.Get("/slow").Status; got != 200 {
-		t.Errorf("status %d for the last request", got)
-	}
-	if got := n.Metrics().Sum("gateway_inflight_rejected_total"); got != 3 {
+	checkStatus(t, "/health", node.Get("/health"), 200)
+
+	// The second token of the burst is still there.
+	checkStatus(t, "the first request", release(), 200)
+	checkStatus(t, "the last request", node.Get("/slow"), 200)
+	if got := node.Metrics().Sum("gateway_inflight_rejected_total"); got != 3 {
 		t.Errorf("%g rejected requests are counted, want 3", got)
 	}
 }
@@ -36,74 +33,91 @@ func TestMaxInFlight(t *testing.T) {
 func TestInFlightCountSurvivesReload(t *testing.T) {
 	t.Parallel()
 	const routes = `routes: [{path: "/slow", upstream: "${UPSTREAM}"}]`
-	n, upstream := nodetest.Start(t, routes, "max_in_flight: 2")
-	defer nodetest.HoldRequest(t, n, upstream, "/slow")()
-	nodetest.Reload(t, n, nodetest.ConfigFile(routes, "max_in_flight: 1"))
-	n.Get("/slow").CheckProblem(t, 503, "overloaded")
+	node, upstream := nodetest.Start(t, routes, "max_in_flight: 2")
+	defer nodetest.HoldRequest(t, node, upstream, "/slow")()
+
+	nodetest.Reload(t, node, nodetest.ConfigFile(routes, "max_in_flight: 1"))
+
+	node.Get("/slow").CheckProblem(t, 503, "overloaded")
 }
 
 func TestNoFreeUpstreamConnectionReturns503(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", connections: {max: 1, max_per_client: 2, wait_ms: 0}}]`)
-	defer nodetest.HoldRequest(t, n, upstream, "/slow")()
-	resp := n.Get("/slow")
+	node, upstream := nodetest.Start(t, `
+routes: [{path: "/slow", upstream: "${UPSTREAM}", connections: {max: 1, max_per_client: 2, wait_ms: 0}}]
+`)
+	defer nodetest.HoldRequest(t, node, upstream, "/slow")()
+
+	resp := node.Get("/slow")
+
 	if got := resp.Header.Get("Retry-After"); got != "1" {
-		t.Errorf("Retry-After is %q", got)
+		t.Errorf("Retry-After is %q, want 1", got)
 	}
 	resp.CheckProblem(t, 503, "no-upstream")
 }
 
-// Behind a load balancer, nothing else limits a client. Requests without a forwarded address are only subject to the
-// node's limit.
-// Clients behind a NAT share an address. Each limit and timeout on the way must cope with the word.
-func TestUnlimited(t *testing.T) {
+// Clients behind a NAT share an address, so operators lift the limits for one client. Each limit and timeout on the way
+// must cope with the word "unlimited".
+func TestOneClientGetsAllOfMaxInFlightIfTheRestIsUnlimited(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", timeout_ms: unlimited, idle_timeout_ms: unlimited,
-  max_body_bytes: unlimited, retry: {attempts: 1, try_timeout_ms: unlimited}, connections: {max: unlimited, max_per_client: unlimited}}]`,
+	node, upstream := nodetest.Start(t, `
+routes:
+  - path: /slow
+    upstream: "${UPSTREAM}"
+    timeout_ms: unlimited
+    idle_timeout_ms: unlimited
+    max_body_bytes: unlimited
+    retry: {attempts: 1, try_timeout_ms: unlimited}
+    connections: {max: unlimited, max_per_client: unlimited}
+`,
 		"max_in_flight: 4, max_in_flight_per_client: unlimited, max_connections_per_client: unlimited",
 		"read_timeout_ms: unlimited, write_timeout_ms: unlimited, idle_timeout_ms: unlimited")
+
 	for range 3 {
-		defer nodetest.HoldRequest(t, n, upstream, "/slow")()
+		defer nodetest.HoldRequest(t, node, upstream, "/slow")()
 	}
-	if got := n.Get("/slow").Status; got != 200 {
-		t.Errorf("the fourth request of a client: status %d, want 200", got)
-	}
+
+	checkStatus(t, "the fourth request of a client", node.Get("/slow"), 200)
 }
 
 // A try that is short because the configuration says so counts against the backend, however long timeout_ms is.
 func TestShortTryTimeoutOpensTheBreaker(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", timeout_ms: unlimited, retry: {try_timeout_ms: 20},
-  breaker: {failures: 1, open_ms: 600000}}]`)
+	node, upstream := nodetest.Start(t, `
+routes:
+  - path: /a
+    upstream: "${UPSTREAM}"
+    timeout_ms: unlimited
+    retry: {try_timeout_ms: 20}
+    breaker: {failures: 1, open_ms: 600000}
+`)
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
-	if first, second := n.Get("/a").Status, n.Get("/a").Status; first != 504 || second != 503 {
-		t.Errorf("got %d and %d, want 504 and 503", first, second)
-	}
+
+	checkStatus(t, "the request that times out", node.Get("/a"), 504)
+	checkStatus(t, "the next one, at the open breaker", node.Get("/a"), 503)
 }
 
-func TestMaxInFlightPerClient(t *testing.T) {
+// Behind a load balancer, nothing else limits a client. By default it gets a quarter of max_in_flight, which is 1 here.
+func TestOneClientGetsOnlyItsShareOfMaxInFlight(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", auth_required: false}]`, "max_in_flight: 4", `trusted_proxies: ["127.0.0.1/32"]`)
+	node, upstream := nodetest.Start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", auth_required: false}]`,
+		"max_in_flight: 4", `trusted_proxies: ["127.0.0.1/32"]`)
 	alice := []string{"X-Forwarded-For", "192.0.2.1"}
 	bob := []string{"X-Forwarded-For", "192.0.2.2"}
-	release := nodetest.HoldRequest(t, n, upstream, "/slow", alice...)
-	resp := n.Get("/slow", alice...)
-	if got := resp.Header.Get("Retry-After"); got != "1" {
-		t.Errorf("Retry-After is %q", got)
-	}
+	release := nodetest.HoldRequest(t, node, upstream, "/slow", alice...)
+
+	resp := node.Get("/slow", alice...)
 	resp.CheckProblem(t, 429, "too-many-connections")
-	if got := n.Metrics().Sum("gateway_client_limit_rejected_total", `limit="max_in_flight_per_client"`); got != 1 {
+	checkHeaders(t, "the 429", resp.Header, map[string]string{"Retry-After": "1"})
+	if got := node.Metrics().Sum("gateway_client_limit_rejected_total", `limit="max_in_flight_per_client"`); got != 1 {
 		t.Errorf("%g rejected requests are counted, want 1", got)
 	}
-	expectAdmitted := func(name string, headers ...string) {
-		t.Helper()
-		if got := n.Get("/slow", headers...).Status; got != 200 {
-			t.Errorf("%s: status %d, want 200", name, got)
-		}
-	}
-	expectAdmitted("another client", bob...)
+	checkStatus(t, "another client", node.Get("/slow", bob...), 200)
+
 	release()
-	expectAdmitted("after the request has ended", alice...)
-	defer nodetest.HoldRequest(t, n, upstream, "/slow")()
-	expectAdmitted("a second request of an unknown client")
+	checkStatus(t, "after the request has ended", node.Get("/slow", alice...), 200)
+
+	// Requests without a forwarded address are only subject to the node's limit.
+	defer nodetest.HoldRequest(t, node, upstream, "/slow")()
+	checkStatus(t, "a second request of an unknown client", node.Get("/slow"), 200)
 }

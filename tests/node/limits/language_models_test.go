@@ -1,11 +1,9 @@
 package limits
 
 import (
-	"fmt"
+	"cmp"
 	"io"
 	"net/http"
-	"os"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -14,179 +12,235 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// A body is sent again only if the gateway could keep it. Otherwise the log names the setting that has prevented that.
 func TestLargeBodiesAreRetried(t *testing.T) {
 	t.Parallel()
-	const retry = "attempts: 1, backoff_ms: 0, methods: [POST]"
-	n, upstream := nodetest.Start(t, `defaults: {upstream: "${UPSTREAM}", max_body_bytes: 1000000, breaker: {failures: 100}}
+	node, upstream := nodetest.Start(t, `
+defaults: {upstream: "${UPSTREAM}", max_body_bytes: 1000000, breaker: {failures: 100}}
 routes:
-  - {path: /a, retry: {`+retry+`, max_body_bytes: 200000}}
-  - {path: /memory, retry: {`+retry+`}}
-  - {path: /stream, retry: {`+retry+`}, stream_requests: true}
+  - {path: /a, retry: {attempts: 1, backoff_ms: 0, methods: [POST], max_body_bytes: 200000}}
+  - {path: /memory, retry: {attempts: 1, backoff_ms: 0, methods: [POST]}}
+  - {path: /stream, retry: {attempts: 1, backoff_ms: 0, methods: [POST]}, stream_requests: true}
 `, "max_buffered_bytes: 1048576")
-	f := func(path string, size int, isChunked bool, noRetry string) {
-		t.Helper()
-		t.Run(testutil.CaseName(path, size, isChunked), func(t *testing.T) {
-			t.Helper()
-			text := strings.Repeat("0123456789", size/10+1)[:size]
-			bodies := make(chan string, 2)
-			upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-				body, _ := io.ReadAll(r.Body)
-				bodies <- string(body)
-				w.WriteHeader(http.StatusServiceUnavailable)
-			})
-			req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, n.URL(path), strings.NewReader(text))
-			req.Close = true
-			if isChunked {
-				req.ContentLength = -1
-			}
-			resp, err := testutil.Client.Do(req)
-			if err != nil {
-				t.Fatal(err)
-			}
-			_ = resp.Body.Close()
-			want := 2
-			if noRetry != "" {
-				want = 1
-			}
-			if len(bodies) != want {
-				t.Fatalf("%d bytes to %s were sent %d times, want %d", size, path, len(bodies), want)
-			}
-			for range want {
-				if got := <-bodies; got != text {
-					t.Errorf("%d bytes to %s have changed, got %d", size, path, len(got))
-				}
-			}
-			line := nodetest.WaitForLog(t, n.For(t), resp.Header.Get("X-Request-Id"), noRetry)
-			if strings.Contains(line, "no_retry") != (noRetry != "") {
-				t.Errorf("got the line %s", line)
-			}
-		})
+
+	tests := []struct {
+		path        string
+		size        int
+		wantTries   int
+		wantNoRetry string // the reason in the log
+	}{
+		{path: "/a", size: 8193, wantTries: 2},
+		{path: "/a", size: 200_000, wantTries: 2},
+		{path: "/a", size: 200_001, wantTries: 1, wantNoRetry: "routes[0].retry.max_body_bytes is 200000"},
+		{path: "/memory", size: 300_000, wantTries: 1, wantNoRetry: "server.max_buffered_bytes is 1048576"},
+		{path: "/stream", size: 50_000, wantTries: 1, wantNoRetry: "stream_requests: true"},
 	}
-	for _, isChunked := range []bool{false, true} {
-		f("/a", 8193, isChunked, "")
-		f("/a", 200_000, isChunked, "")
-		f("/a", 200_001, isChunked, "routes[0].retry.max_body_bytes is 200000")
-		f("/memory", 300_000, isChunked, "server.max_buffered_bytes is 1048576")
-		f("/stream", 50_000, isChunked, "stream_requests: true")
+	for _, framing := range []string{"Content-Length", "chunked"} {
+		for _, test := range tests {
+			t.Run(testutil.CaseName(test.path, test.size, framing), func(t *testing.T) {
+				received := make(chan string, 2)
+				upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+					body, _ := io.ReadAll(r.Body)
+					received <- string(body)
+					w.WriteHeader(http.StatusServiceUnavailable)
+				})
+				body := strings.Repeat("0123456789", test.size/10+1)[:test.size]
+				req, _ := http.NewRequestWithContext(t.Context(), "POST", node.URL(test.path), strings.NewReader(body))
+				req.Close = true
+				if framing == "chunked" {
+					req.ContentLength = -1
+				}
+
+				resp, err := testutil.Client.Do(req)
+				if err != nil {
+					t.Fatal(err)
+				}
+				_ = resp.Body.Close()
+
+				if len(received) != test.wantTries {
+					t.Fatalf("the body was sent %d times, want %d", len(received), test.wantTries)
+				}
+				for range test.wantTries {
+					if got := <-received; got != body {
+						t.Errorf("the body has changed: got %d bytes of %d", len(got), test.size)
+					}
+				}
+				line := nodetest.WaitForLog(t, node, resp.Header.Get("X-Request-Id"), test.wantNoRetry)
+				if strings.Contains(line, "no_retry") != (test.wantNoRetry != "") {
+					t.Errorf("got the log line %s, want no_retry to be %q", line, test.wantNoRetry)
+				}
+			})
+		}
 	}
 }
 
-// The upstream closes the connection while the gateway still writes the body.
+// The upstream responds and closes the connection while the gateway still writes a body that it has kept for a retry.
+// The client must get that response, and not the write error.
 func TestEarlyResponseToAKeptBody(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes:
+	node, upstream := nodetest.Start(t, `routes:
   - {path: /a, upstream: "${UPSTREAM}", max_body_bytes: 30000000, retry: {attempts: 1, max_body_bytes: 30000000}}`)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusPaymentRequired) })
-	if got := harness.Request(t, "PUT", n.URL("/a"), strings.Repeat("a", 20_000_000)); got.Status != http.StatusPaymentRequired {
-		t.Errorf("got %d, want the response of the upstream", got.Status)
-	}
+
+	resp := harness.Request(t, "PUT", node.URL("/a"), strings.Repeat("a", 20_000_000))
+
+	checkStatus(t, "the upload", resp, http.StatusPaymentRequired)
 }
 
-func TestHeadersOfOneUpstream(t *testing.T) {
+// Each provider has its own key, which must reach neither the other provider nor the admin port or the log.
+func TestEachUpstreamGetsOnlyItsOwnHeaders(t *testing.T) {
 	t.Parallel()
-	backup := harness.StartUpstream(t)
-	routes := `routes:
+	routes := `
+routes:
   - path: /a
     request_headers: {set: {X-Common: route, X-Tier: route}}
     retry: {attempts: 1, backoff_ms: 0, statuses: [429]}
     upstreams:
-      - {url: "${UPSTREAM}", request_headers: {set: {Authorization: key-of-primary, X-Tier: primary}, add: {X-Common: more}}}
-      - {url: "` + backup.URL + `", backup: true, request_headers: {set: {Api-Key: "key-of-backup {query:q}"}}}`
-	n, primary := nodetest.Start(t, routes)
-	seen := make(chan http.Header, 1)
+      - url: "${UPSTREAM}"
+        request_headers: {set: {Authorization: key-of-primary, X-Tier: primary}, add: {X-Common: more}}
+      - url: "` + harness.StartUpstream(t).URL + `"
+        backup: true
+        request_headers: {set: {Api-Key: "key-of-backup {query:q}"}}
+`
+	node, primary := nodetest.Start(t, routes)
+	ofPrimary := make(chan http.Header, 1)
 	primary.Handle(func(w http.ResponseWriter, r *http.Request) {
-		seen <- r.Header
+		ofPrimary <- r.Header
 		w.WriteHeader(http.StatusTooManyRequests)
 	})
-	expect := func(h http.Header, want string) {
+	checkBackup := func(resp harness.Response, wantKey string) {
 		t.Helper()
-		if got := fmt.Sprint(h["Authorization"], h["Api-Key"], h["Api_key"], h["X-Tier"], h["X-Common"]); got != want {
-			t.Errorf("got %s, want %s", got, want)
-		}
+		checkHeaders(t, "the backup", nodetest.Received(t, resp).Headers, map[string]string{
+			"Authorization": "",
+			"Api-Key":       wantKey,
+			"Api_key":       "",
+			"X-Tier":        "route",
+			"X-Common":      "route",
+		})
 	}
-	expect(nodetest.Received(t, n.Get("/a?q=1", "Api-Key", "forged")).Headers, "[] [key-of-backup 1] [] [route] [route]")
-	expect(testutil.Receive(t, "the primary receives the request", seen), "[key-of-primary] [forged] [] [primary] [route more]")
 
-	nodetest.Reload(t, n, nodetest.ConfigFile(strings.ReplaceAll(routes, "key-of-backup", "key-of-today")))
-	expect(nodetest.Received(t, n.Get("/a?q=2")).Headers, "[] [key-of-today 2] [] [route] [route]")
-	shown := n.AdminRequest("GET", "/config", "").Body
-	if text := shown + n.AdminRequest("GET", "/cluster", "").Body + n.Log.String(); strings.Contains(text, "key-of") ||
-		!strings.Contains(shown, "Api-Key") {
-		t.Errorf("want the names of the headers without their values, got %s", text)
+	// The primary rejects the request, and the retry goes to the backup.
+	checkBackup(node.Get("/a?q=1", "Api-Key", "forged"), "key-of-backup 1")
+	checkHeaders(t, "the primary", testutil.Receive(t, "the primary gets the request", ofPrimary), map[string]string{
+		"Authorization": "key-of-primary",
+		"Api-Key":       "forged",
+		"Api_key":       "",
+		"X-Tier":        "primary",
+		"X-Common":      "route|more",
+	})
+
+	// A reload changes the key.
+	nodetest.Reload(t, node, nodetest.ConfigFile(strings.ReplaceAll(routes, "key-of-backup", "key-of-today")))
+	checkBackup(node.Get("/a?q=2"), "key-of-today 2")
+
+	shown := node.AdminRequest("GET", "/config", "").Body
+	if !strings.Contains(shown, "Api-Key") {
+		t.Errorf("/config lacks the name of the header Api-Key: %s", shown)
+	}
+	text := shown + node.AdminRequest("GET", "/cluster", "").Body + node.Log.String()
+	if strings.Contains(text, "key-of") {
+		t.Errorf("a key has leaked: %s", text)
 	}
 }
 
+// A successful response without a credible usage costs the configured 100, whatever the client has done before, and
+// however it shapes its request.
 func TestClientsCannotMakeTokensCheap(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes:
+	node, upstream := nodetest.Start(t, `
+routes:
   - path: /a
     upstream: "${UPSTREAM}"
     max_body_bytes: 400000
-    rate_limit: {name: tokens, quota: 1000000, per: month, key_by: "header:X-Team", cost: 100, cost_from: llm_tokens}`)
-	used := map[string]int{}
-	f := func(team string, size, status int, response string, want int, headers ...string) {
-		t.Helper()
-		t.Run(testutil.CaseName(team, size, response), func(t *testing.T) {
-			t.Helper()
+    rate_limit: {name: tokens, quota: 1000000, per: month, key_by: "header:X-Team", cost: 100, cost_from: llm_tokens}
+`)
+	gzipped := []string{"Content-Encoding", "gzip"}
+
+	// The requests of one team follow each other.
+	tests := []struct {
+		team         string
+		requestBytes int
+		headers      []string
+		status       int // 0: 200
+		response     string
+		wantCost     int
+	}{
+		{team: "tiny", requestBytes: 10, response: `{"usage":{"total_tokens":1}}`, wantCost: 1},
+		{team: "tiny", requestBytes: 200_000, response: `{"a": 1}`, wantCost: 100},
+		{team: "tiny", requestBytes: 10, response: `{}`, wantCost: 100},
+		{team: "zeros", requestBytes: 4000, response: `{"usage":{"total_tokens":0}}`, wantCost: 100},
+		{team: "long", response: `"` + strings.Repeat("a", 99_998) + `"`, wantCost: 100},
+		{team: "compressed", requestBytes: 50, headers: gzipped, response: `{}`, wantCost: 100},
+		{team: "compressed", requestBytes: 50, headers: gzipped, response: `{"usage":{"total_tokens":7}}`, wantCost: 7},
+		{
+			team:         "array",
+			requestBytes: 10,
+			response:     `[{"usageMetadata":{"totalTokenCount":5}},{"usageMetadata":{"totalTokenCount":900}}]`,
+			wantCost:     900,
+		},
+		{team: "array", requestBytes: 200_000, status: 400, response: `{}`, wantCost: 0},
+		{team: "bodiless", headers: gzipped, response: `{}`, wantCost: 100},
+	}
+	totals := map[string]int{} // by team
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.team, test.requestBytes, test.response), func(t *testing.T) {
 			upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 				_, _ = io.Copy(io.Discard, r.Body)
 				if got := r.Header.Get("Accept-Encoding"); got != "" {
-					t.Errorf("the upstream may compress with %s", got)
+					t.Errorf("the upstream may compress with %s, which would hide the usage", got)
 				}
 				w.Header().Set("Content-Type", "application/json")
-				w.WriteHeader(status)
-				_, _ = io.WriteString(w, response)
+				w.WriteHeader(cmp.Or(test.status, 200))
+				_, _ = io.WriteString(w, test.response)
 			})
-			harness.Request(t, "POST", n.URL("/a"), strings.Repeat("a", size), append(headers, "X-Team", team, "Accept-Encoding", "gzip")...)
-			used[team] += want
-			testutil.Eventually(t, fmt.Sprint(team, " pays ", want), func() bool { return nodetest.LimitOf(n, t, "tokens", team).Used == used[team] })
+
+			headers := append([]string{"X-Team", test.team, "Accept-Encoding", "gzip"}, test.headers...)
+			harness.Request(t, "POST", node.URL("/a"), strings.Repeat("a", test.requestBytes), headers...)
+
+			totals[test.team] += test.wantCost
+			waitForUsage(t, node, "tokens", test.team, totals[test.team])
 		})
 	}
-	f("tiny", 10, 200, `{"usage":{"total_tokens":1}}`, 1)
-	f("tiny", 200_000, 200, `{"a": 1}`, 100)
-	f("tiny", 10, 200, `{}`, 100)
-	f("zeros", 4000, 200, `{"usage":{"total_tokens":0}}`, 100)
-	f("long", 0, 200, `"`+strings.Repeat("a", 99_998)+`"`, 100)
-	f("compressed", 50, 200, `{}`, 100, "Content-Encoding", "gzip")
-	f("compressed", 50, 200, `{"usage":{"total_tokens":7}}`, 7, "Content-Encoding", "gzip")
-	f("array", 10, 200, `[{"usageMetadata":{"totalTokenCount":5}},{"usageMetadata":{"totalTokenCount":900}}]`, 900)
-	f("array", 200_000, 400, `{}`, 0)
-	f("bodiless", 0, 200, `{}`, 100, "Content-Encoding", "gzip")
 }
 
+// With the routes of the guide, a 401 points to a document that describes the resource (RFC 9728).
 func TestMCPClientFindsItsLogin(t *testing.T) {
 	t.Parallel()
-	guide, err := os.ReadFile(harness.Path("docs/guides/language-models.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	n, _ := nodetest.Start(t, regexp.MustCompile("(?s)## MCP servers.*?(routes:.*?)```").FindStringSubmatch(string(guide))[1])
+	node := startRecipe(t, "docs/guides/language-models.md", "MCP servers", "")
 	const path = "/.well-known/oauth-protected-resource/mcp"
-	for token, want := range map[string]string{"": "", "Bearer a.b.c": `, error="invalid_token"`} {
-		want = `Bearer realm="api-gateway"` + want + `, resource_metadata="https://example.com` + path + `"`
-		if got := n.Get("/mcp", "Authorization", token).Header.Get("Www-Authenticate"); got != want {
-			t.Errorf("got %s, want %s", got, want)
+	const metadata = `resource_metadata="https://example.com` + path + `"`
+
+	for authorization, want := range map[string]string{
+		"":             `Bearer realm="api-gateway", ` + metadata,
+		"Bearer a.b.c": `Bearer realm="api-gateway", error="invalid_token", ` + metadata,
+	} {
+		if got := node.Get("/mcp", "Authorization", authorization).Header.Get("Www-Authenticate"); got != want {
+			t.Errorf("Authorization %q: got the challenge %s, want %s", authorization, got, want)
 		}
 	}
+
 	var document struct{ Resource string }
-	n.Get(path).JSON(t, &document)
-	if document.Resource != "https://example.com/mcp" {
-		t.Errorf("got the resource %q", document.Resource)
+	node.Get(path).JSON(t, &document)
+	if want := "https://example.com/mcp"; document.Resource != want {
+		t.Errorf("got the resource %q, want %q", document.Resource, want)
 	}
 }
 
 func TestCORSAllowsHeadersOfAPIKeys(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `api_key_auth: {headers: [apikey]}
+	node, _ := nodetest.Start(t, `api_key_auth: {headers: [apikey]}
 cors: {allow_origins: ["*"]}
 routes:
   - {path: /global, upstream: "${UPSTREAM}"}
   - {path: /own, upstream: "${UPSTREAM}", cors: {allow_origins: ["*"]}}
   - {path: /listed, upstream: "${UPSTREAM}", cors: {allow_origins: ["*"], allow_headers: [X-A]}}`)
+
+	// The key's header is added to the default list, but not to a route's own allow_headers.
 	const all = "Authorization, Content-Type, X-Request-ID, apikey"
 	for path, want := range map[string]string{"/global": all, "/own": all, "/listed": "X-A"} {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			resp := harness.Request(t, "OPTIONS", n.URL(path), "", "Origin", "https://a.example", "Access-Control-Request-Method", "POST")
+			resp := harness.Request(t, "OPTIONS", node.URL(path), "",
+				"Origin", "https://a.example", "Access-Control-Request-Method", "POST")
 			if got := resp.Header.Get("Access-Control-Allow-Headers"); got != want {
 				t.Errorf("%s allows %q, want %q", path, got, want)
 			}

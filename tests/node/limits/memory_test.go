@@ -1,13 +1,12 @@
 package limits
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"net"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -15,66 +14,182 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestMemoryBudget(t *testing.T) {
+// A node logs its memory budget, as a warning if that exceeds the memory limit. It lowers the defaults to fit: one
+// request for each 256 KiB of the limit, an eighth for bodies, and an eighth for the cache. Written values stay.
+func TestMemoryBudgetFollowsTheMemoryLimit(t *testing.T) {
 	t.Parallel()
-	f := func(name string, limit int, server, route, wantLevel string, wantInFlight, wantBufferedMiB, wantCacheMiB int) {
-		t.Run(name, func(t *testing.T) {
+	const MiB = 1 << 20
+	const (
+		plainRoute  = `{path: /a, upstream: "http://127.0.0.1:1"}`
+		cachedRoute = `{path: /a, upstream: "http://127.0.0.1:1", cache: {ttl_s: 1}}`
+	)
+	type budget struct{ inFlight, bufferedMiB, cacheMiB int }
+
+	tests := []struct {
+		name        string
+		memoryLimit int // 0: 512 MiB
+		server      []string
+		route       string
+
+		wantLevel  string
+		wantBudget budget
+	}{
+		{
+			name:       "defaults are lowered",
+			route:      cachedRoute,
+			wantLevel:  "info",
+			wantBudget: budget{inFlight: 2048, bufferedMiB: 64, cacheMiB: 64},
+		},
+		{
+			name:        "defaults are not raised",
+			memoryLimit: 8192 * MiB,
+			route:       cachedRoute,
+			wantLevel:   "info",
+			wantBudget:  budget{inFlight: 10_000, bufferedMiB: 256, cacheMiB: 256},
+		},
+		{
+			name:       "written values stay",
+			server:     []string{"max_in_flight: 3000", "max_cache_bytes: 0"},
+			route:      plainRoute,
+			wantLevel:  "info",
+			wantBudget: budget{inFlight: 3000, bufferedMiB: 64, cacheMiB: 0},
+		},
+		{
+			name:       "too many requests",
+			server:     []string{"max_in_flight: 10000"},
+			route:      plainRoute,
+			wantLevel:  "warn",
+			wantBudget: budget{inFlight: 10_000, bufferedMiB: 64, cacheMiB: 64},
+		},
+		{
+			name:       "unlimited requests",
+			server:     []string{"max_in_flight: unlimited"},
+			route:      plainRoute,
+			wantLevel:  "warn",
+			wantBudget: budget{inFlight: 1 << 60, bufferedMiB: 64, cacheMiB: 64}, // 1 << 60 stands for unlimited
+		},
+		{
+			name:       "too many bodies",
+			server:     []string{"max_buffered_bytes: 536870912"},
+			route:      plainRoute,
+			wantLevel:  "warn",
+			wantBudget: budget{inFlight: 2048, bufferedMiB: 512, cacheMiB: 64},
+		},
+		{
+			name:       "too large a cache",
+			server:     []string{"max_cache_bytes: 268435456"},
+			route:      cachedRoute,
+			wantLevel:  "warn",
+			wantBudget: budget{inFlight: 2048, bufferedMiB: 64, cacheMiB: 256},
+		},
+		{
+			name:       "a cache that no route uses",
+			server:     []string{"max_cache_bytes: 268435456"},
+			route:      plainRoute,
+			wantLevel:  "info",
+			wantBudget: budget{inFlight: 2048, bufferedMiB: 64, cacheMiB: 256},
+		},
+
+		// Authentication adds a token cache of 64 MiB. At 100 KiB each, 3,300 requests leave less than that.
+		{
+			name:       "defaults leave room for both caches",
+			route:      `{path: /a, upstream: "http://127.0.0.1:1", cache: {ttl_s: 1}, auth_required: true}`,
+			wantLevel:  "info",
+			wantBudget: budget{inFlight: 2048, bufferedMiB: 64, cacheMiB: 64},
+		},
+		{
+			name:       "a token cache that no route uses",
+			server:     []string{"max_in_flight: 3300"},
+			route:      plainRoute,
+			wantLevel:  "info",
+			wantBudget: budget{inFlight: 3300, bufferedMiB: 64, cacheMiB: 64},
+		},
+		{
+			name:       "no room for the token cache",
+			server:     []string{"max_in_flight: 3300"},
+			route:      `{path: /a, upstream: "http://127.0.0.1:1", auth_required: true}`,
+			wantLevel:  "warn",
+			wantBudget: budget{inFlight: 3300, bufferedMiB: 64, cacheMiB: 64},
+		},
+
+		// The cached answers of forward_auth add 16 MiB. 3,550 requests leave less than that.
+		{
+			name: "defaults leave room for all three caches",
+			route: `{path: /a, upstream: "http://127.0.0.1:1", cache: {ttl_s: 1}, auth_required: true,
+                     forward_auth: {url: "http://127.0.0.1:1", ttl_s: 1}}`,
+			wantLevel:  "info",
+			wantBudget: budget{inFlight: 2048, bufferedMiB: 64, cacheMiB: 64},
+		},
+		{
+			name:       "just enough room without cached answers",
+			server:     []string{"max_in_flight: 3550"},
+			route:      plainRoute,
+			wantLevel:  "info",
+			wantBudget: budget{inFlight: 3550, bufferedMiB: 64, cacheMiB: 64},
+		},
+		{
+			name:   "no room for the answers of forward_auth",
+			server: []string{"max_in_flight: 3550"},
+			route: `{path: /a, upstream: "http://127.0.0.1:1",
+                     forward_auth: {url: "http://127.0.0.1:1", ttl_s: 1}}`,
+			wantLevel:  "warn",
+			wantBudget: budget{inFlight: 3550, bufferedMiB: 64, cacheMiB: 64},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			config := nodetest.ConfigFile(`routes: [{path: "/a", upstream: "http://127.0.0.1:1"`+route+`}]`, strings.Fields(server)...)
-			n := harness.StartWithOptions(t, strings.ReplaceAll(config, "=", ": "), node.Options{MemoryLimit: limit})
-			nodetest.WaitForLog(t, n, "memory budget", `"level":"`+wantLevel+`"`, fmt.Sprintf(
-				`"max_in_flight":%d,"max_buffered_bytes":%d,"max_cache_bytes":%d`, wantInFlight, wantBufferedMiB<<20, wantCacheMiB<<20))
-			if err := n.Gateway.Reload(); err != nil {
+			config := nodetest.ConfigFile("routes:\n  - "+test.route, test.server...)
+
+			options := node.Options{MemoryLimit: cmp.Or(test.memoryLimit, 512*MiB)}
+			gateway := harness.StartWithOptions(t, config, options)
+
+			want := fmt.Sprintf(`"max_in_flight":%d,"max_buffered_bytes":%d,"max_cache_bytes":%d`,
+				test.wantBudget.inFlight, test.wantBudget.bufferedMiB*MiB, test.wantBudget.cacheMiB*MiB)
+			nodetest.WaitForLog(t, gateway, "memory budget", `"level":"`+test.wantLevel+`"`, want)
+			if err := gateway.Gateway.Reload(); err != nil {
 				t.Errorf("a reload does not arrive at the same defaults: %v", err)
 			}
 		})
 	}
-	const cache = ", cache: {ttl_s: 1}"
-	f("defaults are lowered", 512<<20, "", cache, "info", 2048, 64, 64)
-	f("defaults are not raised", 8<<30, "", cache, "info", 10_000, 256, 256)
-	f("written values stay", 512<<20, "max_in_flight=3000 max_cache_bytes=0", "", "info", 3000, 64, 0)
-	f("too many requests", 512<<20, "max_in_flight=10000", "", "warn", 10_000, 64, 64)
-	f("unlimited requests", 512<<20, "max_in_flight=unlimited", "", "warn", 1<<60, 64, 64)
-	f("too many bodies", 512<<20, "max_buffered_bytes=536870912", "", "warn", 2048, 512, 64)
-	f("too large a cache", 512<<20, "max_cache_bytes=268435456", cache, "warn", 2048, 64, 256)
-	f("a cache that no route uses", 512<<20, "max_cache_bytes=268435456", "", "info", 2048, 64, 256)
-
-	const authenticated = ", auth_required: true"
-	f("defaults leave room for both caches", 512<<20, "", cache+authenticated, "info", 2048, 64, 64)
-	f("a token cache that no route uses", 512<<20, "max_in_flight=3300", "", "info", 3300, 64, 64)
-	f("no room for the token cache", 512<<20, "max_in_flight=3300", authenticated, "warn", 3300, 64, 64)
-
-	const answers = `, forward_auth: {url: "http://127.0.0.1:1", ttl_s: 1}`
-	f("defaults leave room for all three caches", 512<<20, "", cache+authenticated+answers, "info", 2048, 64, 64)
-	f("just enough room without cached answers", 512<<20, "max_in_flight=3550", "", "info", 3550, 64, 64)
-	f("no room for the answers of forward_auth", 512<<20, "max_in_flight=3550", answers, "warn", 3550, 64, 64)
 }
 
 // The configuration is checked against the default size of the cache, before the memory limit lowers it.
 func TestWarningIfTheLoweredCacheCannotStoreMaxBodyBytes(t *testing.T) {
 	t.Parallel()
-	config := nodetest.ConfigFile(`routes: [{path: "/a", upstream: "http://127.0.0.1:1", cache: {max_body_bytes: 8388608}}]`)
-	n := harness.StartWithOptions(t, config, node.Options{MemoryLimit: 512 << 20})
-	nodetest.WaitForLog(t, n, "configuration warning", "routes[0].cache.max_body_bytes: must be at most", "memory limit")
+	config := nodetest.ConfigFile(`
+routes: [{path: "/a", upstream: "http://127.0.0.1:1", cache: {max_body_bytes: 8388608}}]
+`)
+
+	// The cache gets an eighth of this, and a body a 32nd of the cache: 2 MiB instead of the configured 8.
+	gateway := harness.StartWithOptions(t, config, node.Options{MemoryLimit: 512 << 20})
+
+	nodetest.WaitForLog(t, gateway, "configuration warning",
+		"routes[0].cache.max_body_bytes: must be at most", "memory limit")
 }
 
 func TestUnknownMemoryLimitIsLogged(t *testing.T) {
 	t.Parallel()
 	config := nodetest.ConfigFile(`routes: [{path: "/a", upstream: "http://127.0.0.1:1"}]`)
-	n := harness.StartWithOptions(t, config, node.Options{MemoryLimitErr: errors.New("no cgroup file")})
-	nodetest.WaitForLog(t, n, `"level":"warn"`, "no cgroup file")
+
+	gateway := harness.StartWithOptions(t, config, node.Options{MemoryLimitErr: errors.New("no cgroup file")})
+
+	nodetest.WaitForLog(t, gateway, `"level":"warn"`, "no cgroup file")
 }
 
 // A limit of 256 KiB allows one request and one more connection.
 func TestMemoryLimitBoundsRequestsAndConnections(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
-	config := nodetest.ConfigFile(`routes: [{path: "/a", upstream: "`+upstream.URL+`"}]`, "max_connections_per_client: 3")
-	n := harness.StartWithOptions(t, config, node.Options{MemoryLimit: 256 << 10})
-	defer nodetest.HoldRequest(t, n, upstream, "/a")()
+	config := nodetest.ConfigFile(`routes: [{path: "/a", upstream: "`+upstream.URL+`"}]`,
+		"max_connections_per_client: 3")
+	gateway := harness.StartWithOptions(t, config, node.Options{MemoryLimit: 256 << 10})
+	defer nodetest.HoldRequest(t, gateway, upstream, "/a")()
+
+	// Two more clients get a 503, and keep their connections open. That is one too many.
 	closed := make(chan struct{}, 2)
 	for range cap(closed) {
-		conn, err := net.Dial("tcp", n.Addr)
+		conn, err := net.Dial("tcp", gateway.Addr)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -84,16 +199,14 @@ func TestMemoryLimitBoundsRequestsAndConnections(t *testing.T) {
 		if _, err := io.ReadFull(conn, status); string(status) != "HTTP/1.1 503" {
 			t.Fatalf("got %q and %v, want a 503", status, err)
 		}
+
 		go func() {
 			_, _ = io.Copy(io.Discard, conn)
 			closed <- struct{}{}
 		}()
 	}
-	select {
-	case <-closed:
-	case <-time.After(testutil.Timeout):
-		t.Error("no idle connection was closed to make room")
-	}
+
+	testutil.Receive(t, "an idle connection is closed to make room", closed)
 }
 
 // Nobody has written the number in this explanation, so it says where the number comes from.
@@ -102,20 +215,22 @@ func TestRefusalNamesTheMemoryLimit(t *testing.T) {
 	upstream := harness.StartUpstream(t)
 	config := nodetest.ConfigFile(`routes: [{path: "/a", upstream: "`+upstream.URL+`"}]`,
 		"max_in_flight_per_client: 2, max_connections_per_client: 2")
-	n := harness.StartWithOptions(t, config, node.Options{MemoryLimit: 256 << 10})
-	defer nodetest.HoldRequest(t, n, upstream, "/a")()
-	n.Get("/a")
-	nodetest.WaitForLog(t, n, "server.max_in_flight is 1, a default that depends on the memory limit")
+	gateway := harness.StartWithOptions(t, config, node.Options{MemoryLimit: 256 << 10})
+	defer nodetest.HoldRequest(t, gateway, upstream, "/a")()
+
+	gateway.Get("/a") // 256 KiB allow only one request
+
+	nodetest.WaitForLog(t, gateway, "server.max_in_flight is 1, a default that depends on the memory limit")
 }
 
 // A limit of 1 MiB allows one connection for each address.
 func TestMemoryLimitLowersConnectionsPerClient(t *testing.T) {
 	t.Parallel()
 	config := nodetest.ConfigFile(`routes: [{path: "/a", respond: {}}]`)
-	n := harness.StartWithOptions(t, config, node.Options{MemoryLimit: 1 << 20})
+	gateway := harness.StartWithOptions(t, config, node.Options{MemoryLimit: 1 << 20})
 
 	// The 429 can precede the request, which net/http takes for a broken connection. So send none.
-	nodetest.Dial(t, n, "")
-	nodetest.Dial(t, n, "")
-	nodetest.WaitForLog(t, n, "server.max_connections_per_client is 1;")
+	nodetest.Dial(t, gateway, "")
+	nodetest.Dial(t, gateway, "")
+	nodetest.WaitForLog(t, gateway, "server.max_connections_per_client is 1;")
 }

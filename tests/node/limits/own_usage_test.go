@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 	"testing"
 	"time"
 
@@ -11,8 +12,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-// expectOwnUsage compares the plan, and the name, usage, limit and remainder of each quota.
-func expectOwnUsage(t *testing.T, resp harness.Response, want string) {
+// expectOwnUsage checks the response of a usage route. Each quota is described as "calls: 1 of 3, 2 left".
+func expectOwnUsage(t *testing.T, resp harness.Response, wantPlan string, wantQuotas ...string) {
 	t.Helper()
 	var usage struct {
 		Plan   string
@@ -24,24 +25,23 @@ func expectOwnUsage(t *testing.T, resp harness.Response, want string) {
 	}
 	resp.JSON(t, &usage)
 
-	got := usage.Plan
+	var quotas []string
 	for _, q := range usage.Quotas {
-		got += fmt.Sprintf("; %s %s %s %s", q.Name, q.Used, q.Limit, q.Remaining)
+		quotas = append(quotas, fmt.Sprintf("%s: %s of %s, %s left", q.Name, q.Used, q.Limit, q.Remaining))
 		if !q.ResetsAt.After(time.Now()) {
 			t.Errorf("%s resets at %v, want the future", q.Name, q.ResetsAt)
 		}
 	}
-	if resp.Status != http.StatusOK || got != want {
-		t.Errorf("got %d %q, want %q", resp.Status, got, want)
+	if usage.Plan != wantPlan || !slices.Equal(quotas, wantQuotas) {
+		t.Errorf("got the plan %q with %q, want %q with %q", usage.Plan, quotas, wantPlan, wantQuotas)
 	}
-	if got := fmt.Sprint(resp.Header.Values("Cache-Control")); got != "[no-store]" {
-		t.Errorf("got Cache-Control %s, want no-store", got)
-	}
+	checkStatus(t, "the usage", resp, http.StatusOK)
+	checkHeaders(t, "the usage", resp.Header, map[string]string{"Cache-Control": "no-store"})
 }
 
 func TestCallersSeeOnlyTheirOwnUsage(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 defaults: {auth_required: true, response_headers: {set: {Cache-Control: "public, max-age=60"}}}
 plans:
   default: []
@@ -56,26 +56,83 @@ routes:
       - {name: team, key_by: "claim:org", quota: 100, per: month}
       - {key_by: user, quota: 1000, per: day}
 `)
-	f := func(name string, c claims, requests int, want string) {
-		t.Run(name, func(t *testing.T) {
-			statuses(n, "/api", requests, bearer(t, c)...)
-			expectOwnUsage(t, n.Get("/usage", bearer(t, c)...), want)
 
-			asAnother := append(bearer(t, c), "X-User-ID", "ann", "Org", "acme")
-			expectOwnUsage(t, n.Get("/usage?key=ann&user=ann&org=acme", asAnother...), want)
+	// The steps build on each other.
+	steps := []struct {
+		name       string
+		caller     claims
+		requests   int // to /api, before the caller asks
+		wantPlan   string
+		wantQuotas []string
+	}{
+		{
+			name:       "used up",
+			caller:     claims{"sub": "ann", "org": "acme"},
+			requests:   5, // the last two are rejected
+			wantPlan:   "default",
+			wantQuotas: []string{"calls: 3 of 3, 0 left", "team: 3 of 100, 97 left"},
+		},
+		{
+			name:       "an idle colleague",
+			caller:     claims{"sub": "bob", "org": "acme"},
+			wantPlan:   "default",
+			wantQuotas: []string{"calls: 0 of 3, 3 left", "team: 3 of 100, 97 left"},
+		},
+		{
+			name:       "without the claim org",
+			caller:     claims{"sub": "cid"},
+			requests:   2,
+			wantPlan:   "default",
+			wantQuotas: []string{"calls: 2 of 3, 1 left"},
+		},
+		{
+			name:       "a claim like the address by which cid was counted",
+			caller:     claims{"sub": "eve", "org": "127.0.0.1"},
+			wantPlan:   "default",
+			wantQuotas: []string{"calls: 0 of 3, 3 left", "team: 0 of 100, 100 left"},
+		},
+		{
+			name:       "a number in the token",
+			caller:     claims{"sub": "ann", "calls": 50},
+			wantPlan:   "default",
+			wantQuotas: []string{"calls: 3 of 50, 47 left"},
+		},
+		{
+			name:       "an upgrade to unlimited",
+			caller:     claims{"sub": "ann", "plan": "pro"},
+			requests:   2,
+			wantPlan:   "pro",
+			wantQuotas: []string{"calls: 5 of null, null left", "user-quota-day: 2 of 20, 18 left"},
+		},
+		{
+			name:       "a downgrade",
+			caller:     claims{"sub": "ann"},
+			wantPlan:   "default",
+			wantQuotas: []string{"calls: 5 of 3, 0 left"},
+		},
+		{
+			name:       "a shadow quota",
+			caller:     claims{"sub": "dan", "plan": "soft"},
+			requests:   2,
+			wantPlan:   "soft",
+			wantQuotas: []string{"calls: 2 of 3, 1 left", "user-quota-day: 2 of 1, 0 left"},
+		},
+	}
+	for _, step := range steps {
+		t.Run(step.name, func(t *testing.T) {
+			caller := bearer(t, step.caller)
+			statuses(node.For(t), "/api", step.requests, caller...)
+
+			expectOwnUsage(t, node.For(t).Get("/usage", caller...), step.wantPlan, step.wantQuotas...)
+
+			// Asking for ann's usage changes nothing.
+			asAnn := slices.Concat(caller, []string{"X-User-ID", "ann", "Org", "acme"})
+			resp := node.For(t).Get("/usage?key=ann&user=ann&org=acme", asAnn...)
+			expectOwnUsage(t, resp, step.wantPlan, step.wantQuotas...)
 		})
 	}
 
-	f("used up", claims{"sub": "ann", "org": "acme"}, 5, "default; calls 3 3 0; team 3 100 97")
-	f("an idle colleague", claims{"sub": "bob", "org": "acme"}, 0, "default; calls 0 3 3; team 3 100 97")
-	f("without the claim", claims{"sub": "cid"}, 2, "default; calls 2 3 1")
-	f("a claim like an address", claims{"sub": "eve", "org": "127.0.0.1"}, 0, "default; calls 0 3 3; team 0 100 100")
-	f("a number in the token", claims{"sub": "ann", "calls": 50}, 0, "default; calls 3 50 47")
-	f("an upgrade", claims{"sub": "ann", "plan": "pro"}, 2, "pro; calls 5 null null; user-quota-day 2 20 18")
-	f("a downgrade", claims{"sub": "ann"}, 0, "default; calls 5 3 0")
-	f("a shadow quota", claims{"sub": "dan", "plan": "soft"}, 2, "soft; calls 2 3 1; user-quota-day 2 1 0")
-
-	n.Get("/usage").CheckProblem(t, 401, "token-missing")
+	node.Get("/usage").CheckProblem(t, 401, "token-missing")
 }
 
 func TestOwnUsageBehindAnAuthorizationService(t *testing.T) {
@@ -85,15 +142,17 @@ func TestOwnUsageBehindAnAuthorizationService(t *testing.T) {
 			w.Header().Set("X-User", "ann")
 		}
 	})
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 forward_auth: {url: "`+service+`", upstream_headers: [X-User], user_header: X-User}
 routes:
   - {path: /usage, respond: {usage: [calls]}}
   - {path: /api, upstream: "${UPSTREAM}", rate_limit: {name: calls, key_by: user, quota: 3, per: month}}
 `)
-	n.Get("/api")
-	n.Get("/api", "Cookie", "session=1")
+	node.Get("/api")
+	node.Get("/api", "Cookie", "session=1")
 
-	expectOwnUsage(t, n.Get("/usage", "Cookie", "session=1"), "; calls 1 3 2")
-	n.Get("/usage", "X-User", "ann").CheckProblem(t, 403, "forbidden")
+	// Only the request with the session is ann's, and only the service can name her.
+	const noPlan = ""
+	expectOwnUsage(t, node.Get("/usage", "Cookie", "session=1"), noPlan, "calls: 1 of 3, 2 left")
+	node.Get("/usage", "X-User", "ann").CheckProblem(t, 403, "forbidden")
 }

@@ -11,20 +11,23 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// waitingRoutes gives each caller a token every 432 s (200 a day). A request may wait 600 s, so one fits in the queue.
 const waitingRoutes = `
 routes:
-  - {path: "/day", upstream: "${UPSTREAM}", rate_limit: [{key_by: "header:X-Caller", rate: 200, per: day, burst: 1, wait_ms: 600000}]}
+  - path: /day
+    upstream: "${UPSTREAM}"
+    rate_limit: [{key_by: "header:X-Caller", rate: 200, per: day, burst: 1, wait_ms: 600000}]
 `
 
 // enqueue sends a request as ann, and returns once it is queued. Closing the connection ends it.
-func enqueue(t *testing.T, n *harness.Node) net.Conn {
+func enqueue(t *testing.T, node *harness.Node) net.Conn {
 	t.Helper()
-	client, err := net.Dial("tcp", n.Addr)
+	client, err := net.Dial("tcp", node.Addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	fmt.Fprint(client, "GET /day HTTP/1.1\r\nHost: a\r\nX-Caller: ann\r\n\r\n")
-	testutil.Eventually(t, "a request waits", nodetest.IsWaiting(n, 1))
+	testutil.Eventually(t, "a request waits", nodetest.IsWaiting(node, 1))
 	return client
 }
 
@@ -33,23 +36,29 @@ func enqueue(t *testing.T, n *harness.Node) net.Conn {
 func TestQueueOfOneCaller(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
-	n, upstream := nodetest.Start(t, waitingRoutes)
-	n.Get("/day", "X-Caller", "ann") // the next tokens come after 432 and 864 seconds
-	client := enqueue(t, n)
-	resp := n.Get("/day", "X-Caller", "ann")
+	node, upstream := nodetest.Start(t, waitingRoutes)
+	node.Get("/day", "X-Caller", "ann") // the next tokens come after 432 and 864 seconds
+	client := enqueue(t, node)
+
+	// Ann's third request would have to wait 864 s.
+	resp := node.Get("/day", "X-Caller", "ann")
 	resp.CheckProblem(t, 429, "rate-limited")
 	if resp.Header.Get("Retry-After") == "" {
 		t.Errorf("the 429 has no Retry-After: %v", resp.Header)
 	}
-	if got := n.Get("/day", "X-Caller", "bob").Status; got != 200 {
+	if got := node.Get("/day", "X-Caller", "bob").Status; got != 200 {
 		t.Errorf("another caller got status %d while one waits, want 200", got)
 	}
+
+	// The queued request's client leaves.
 	_ = client.Close()
-	testutil.Eventually(t, "no request waits", nodetest.IsWaiting(n, 0))
-	if _, values := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, n, `"status":499`)); values["queue_ms"] == 0.0 || values["upstream_ms"] != 0.0 {
+	testutil.Eventually(t, "no request waits", nodetest.IsWaiting(node, 0))
+	_, values := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, node, `"status":499`))
+	if values["queue_ms"] == 0.0 || values["upstream_ms"] != 0.0 {
 		t.Errorf("got %v, want queue_ms and no upstream_ms", values)
 	}
-	_ = enqueue(t, n).Close() // the queue has room again
+
+	_ = enqueue(t, node).Close() // the queue has room again
 	if got := upstream.Count(); got != 2 {
 		t.Errorf("the upstream got %d requests, want 2", got)
 	}
@@ -58,38 +67,45 @@ func TestQueueOfOneCaller(t *testing.T) {
 // A request that is queued is not in progress, so it takes no permit of a concurrency limit.
 func TestWaitingRequestHasNoPermit(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 routes:
   - path: "/day"
     upstream: "${UPSTREAM}"
-    rate_limit: [{key_by: global, concurrency: 1}, {key_by: "header:X-Caller", rate: 200, per: day, burst: 2, wait_ms: 600000}]
+    rate_limit:
+      - {key_by: global, concurrency: 1}
+      - {key_by: "header:X-Caller", rate: 200, per: day, burst: 2, wait_ms: 600000}
 `)
-	n.Get("/day", "X-Caller", "ann")
-	n.Get("/day", "X-Caller", "ann")
-	defer enqueue(t, n).Close()
-	if got := n.Get("/day", "X-Caller", "bob").Status; got != 200 {
+
+	// Ann uses up her burst, and her third request is queued.
+	node.Get("/day", "X-Caller", "ann")
+	node.Get("/day", "X-Caller", "ann")
+	defer enqueue(t, node).Close()
+	if got := node.Get("/day", "X-Caller", "bob").Status; got != 200 {
 		t.Errorf("got status %d while another caller waits, want 200", got)
 	}
-	release := nodetest.HoldRequest(t, n, upstream, "/day")
-	n.Get("/day", "X-Caller", "bob").CheckProblem(t, 429, "concurrency-exceeded")
-	if got := release().Status; got != 200 {
-		t.Errorf("got status %d", got)
-	}
-	if got := n.Get("/day", "X-Caller", "bob").Status; got != 200 { // the token of the rejected request was refunded
-		t.Errorf("got status %d after a request that was rejected, want 200", got)
-	}
+
+	// A request in progress does take the only permit.
+	release := nodetest.HoldRequest(t, node, upstream, "/day")
+	node.Get("/day", "X-Caller", "bob").CheckProblem(t, 429, "concurrency-exceeded")
+	checkStatus(t, "the request with the permit", release(), 200)
+
+	// Bob's second token was refunded, so he does not have to wait.
+	checkStatus(t, "after a rejected request", node.Get("/day", "X-Caller", "bob"), 200)
 }
 
 // A node that stops rejects at once what it cannot serve in time.
 func TestStopEndsWaits(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, waitingRoutes, "drain_timeout_ms: 300000")
-	n.Get("/day", "X-Caller", "ann")
+	node, _ := nodetest.Start(t, waitingRoutes, "drain_timeout_ms: 300000")
+	node.Get("/day", "X-Caller", "ann")
 	rejected := make(chan harness.Response)
-	go func() { rejected <- n.Get("/day", "X-Caller", "ann") }()
-	testutil.Eventually(t, "a request waits", nodetest.IsWaiting(n, 1))
+	go func() { rejected <- node.Get("/day", "X-Caller", "ann") }()
+	testutil.Eventually(t, "a request waits", nodetest.IsWaiting(node, 1))
+
+	// The request would have to wait 432 s, but the node drains for only 300 s.
 	stopped := make(chan struct{})
-	go func() { defer close(stopped); n.Stop() }()
+	go func() { defer close(stopped); node.Stop() }()
+
 	resp := testutil.Receive(t, "the queued request gets a response", rejected)
 	resp.CheckProblem(t, 503, "overloaded")
 	<-stopped
@@ -99,56 +115,69 @@ func TestStopEndsWaits(t *testing.T) {
 // comes after the route's.
 func TestQueueOfOneUserTakesNoSharedPermits(t *testing.T) {
 	t.Parallel()
-	f := func(shared string) {
+	f := func(sharedLimit string) {
 		t.Helper()
-		t.Run(testutil.CaseName(shared), func(t *testing.T) {
+		t.Run(testutil.CaseName(sharedLimit), func(t *testing.T) {
 			t.Helper()
-			n, upstream := nodetest.Start(t, `
+			node, upstream := nodetest.Start(t, `
 plans: {default: [{concurrency: 1, wait_ms: 60000}]}
-routes: [{path: "/gpu", upstream: "${UPSTREAM}", auth_required: true, rate_limit: {key_by: global, concurrency: 2`+shared+`}}]
-`)
+routes:
+  - path: /gpu
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit: `+sharedLimit)
 			ann := "Bearer " + harness.Token(t, "ann")
 			bob := "Bearer " + harness.Token(t, "bob")
-			release := nodetest.HoldRequest(t, n, upstream, "/gpu", "Authorization", ann)
+
+			// Ann's first request has one of the two shared permits. Her second one waits for her plan's permit.
+			release := nodetest.HoldRequest(t, node, upstream, "/gpu", "Authorization", ann)
 			upstream.Handle(nil)
 			second := make(chan harness.Response)
-			go func() { second <- n.Get("/gpu", "Authorization", ann) }()
-			testutil.Eventually(t, "a request waits", nodetest.IsWaiting(n, 1))
-			if got := n.Get("/gpu", "Authorization", bob).Status; got != 200 {
+			go func() { second <- node.Get("/gpu", "Authorization", ann) }()
+			testutil.Eventually(t, "a request waits", nodetest.IsWaiting(node, 1))
+
+			if got := node.Get("/gpu", "Authorization", bob).Status; got != 200 {
 				t.Errorf("another user got status %d, want 200", got)
 			}
+
 			release()
 			if got := testutil.Receive(t, "the queued request gets a response", second).Status; got != 200 {
 				t.Errorf("the request that has waited got status %d, want 200", got)
 			}
 		})
 	}
-	f("")
-	f(", wait_ms: 500")
+
+	f("{key_by: global, concurrency: 2}")
+	f("{key_by: global, concurrency: 2, wait_ms: 500}")
 }
 
 // Two routes that name their limits in a different order do not deadlock.
 func TestQueuesInAnotherOrder(t *testing.T) {
 	t.Parallel()
-	const gpu, db = "{name: gpu, key_by: global, concurrency: 1, wait_ms: 30000}", "{name: db, key_by: global, concurrency: 1, wait_ms: 30000}"
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
+x-gpu: &gpu {name: gpu, key_by: global, concurrency: 1, wait_ms: 30000}
+x-db: &db {name: db, key_by: global, concurrency: 1, wait_ms: 30000}
 routes:
-  - {path: "/gpu", upstream: "${UPSTREAM}", rate_limit: [`+gpu+`]}
-  - {path: "/db", upstream: "${UPSTREAM}", rate_limit: [`+db+`]}
-  - {path: "/one", upstream: "${UPSTREAM}", rate_limit: [`+gpu+`, `+db+`]}
-  - {path: "/other", upstream: "${UPSTREAM}", rate_limit: [`+db+`, `+gpu+`]}
+  - {path: "/gpu", upstream: "${UPSTREAM}", rate_limit: [*gpu]}
+  - {path: "/db", upstream: "${UPSTREAM}", rate_limit: [*db]}
+  - {path: "/one", upstream: "${UPSTREAM}", rate_limit: [*gpu, *db]}
+  - {path: "/other", upstream: "${UPSTREAM}", rate_limit: [*db, *gpu]}
 `)
-	releaseGPU := nodetest.HoldRequest(t, n, upstream, "/gpu")
-	releaseDB := nodetest.HoldRequest(t, n, upstream, "/db")
+	releaseGPU := nodetest.HoldRequest(t, node, upstream, "/gpu")
+	releaseDB := nodetest.HoldRequest(t, node, upstream, "/db")
+
+	// Both permits are taken, so two requests that need both are queued.
 	var all sync.WaitGroup
 	for i, path := range []string{"/one", "/other"} {
 		all.Go(func() {
-			if got := n.Get(path).Status; got != 200 {
+			if got := node.Get(path).Status; got != 200 {
 				t.Errorf("%s: got status %d, want 200", path, got)
 			}
 		})
-		testutil.Eventually(t, "a request waits", nodetest.IsWaiting(n, float64(i+1)))
+		testutil.Eventually(t, "a request waits", nodetest.IsWaiting(node, float64(i+1)))
 	}
+
+	// If each got the first permit on its list, they would wait for each other.
 	releaseGPU()
 	releaseDB()
 	all.Wait()
@@ -157,21 +186,25 @@ routes:
 // Requests that need a permit wait until others end, but not for longer than the limit allows.
 func TestRequestsWaitForPermits(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 routes:
   - {path: "/gpu", upstream: "${UPSTREAM}", rate_limit: [{key_by: ip, concurrency: 1, wait_ms: 60000, name: gpu}]}
   - {path: "/hurry", upstream: "${UPSTREAM}", rate_limit: [{key_by: ip, concurrency: 1, wait_ms: 50}]}
 `)
-	release := nodetest.HoldRequest(t, n, upstream, "/gpu")
+
+	// With a long wait_ms, the second request gets the permit of the first.
+	release := nodetest.HoldRequest(t, node, upstream, "/gpu")
 	second := make(chan harness.Response)
-	go func() { second <- n.Get("/gpu") }()
-	testutil.Eventually(t, "a request waits", nodetest.IsWaiting(n, 1))
+	go func() { second <- node.Get("/gpu") }()
+	testutil.Eventually(t, "a request waits", nodetest.IsWaiting(node, 1))
 	release()
 	if got := testutil.Receive(t, "the queued request gets a response", second); got.Status != 200 {
 		t.Errorf("got status %d and %s, want 200 after a wait", got.Status, got.Body)
 	}
-	defer nodetest.HoldRequest(t, n, upstream, "/hurry")()
-	got := n.Get("/hurry")
+
+	// With a short one, it gives up.
+	defer nodetest.HoldRequest(t, node, upstream, "/hurry")()
+	got := node.Get("/hurry")
 	got.CheckProblem(t, 429, "concurrency-exceeded")
 	if retry := got.Header.Get("Retry-After"); retry != "1" {
 		t.Errorf("Retry-After is %q, want 1", retry)

@@ -1,7 +1,6 @@
 package limits
 
 import (
-	"fmt"
 	"net"
 	"net/http"
 	"strings"
@@ -15,12 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-const (
-	liveUpstream = `upstream: "${UPSTREAM}"`
-	deadUpstream = `upstream: "http://127.0.0.1:1"`
-)
-
-// startMetered runs a node with one route that has these keys. The limits "quota" and "rate" count all its requests.
+// startMetered runs a node with this one route. The limits "quota" and "rate" count all its requests. The middleware
+// "next" does nothing, "reject" responds with 401, and "fallback" and "apologize" replace the response by 200 and 503.
 func startMetered(t *testing.T, route string) (*harness.Node, *harness.Upstream) {
 	t.Helper()
 	replaceError := func(status int) fiber.Handler {
@@ -39,59 +34,132 @@ func startMetered(t *testing.T, route string) (*harness.Node, *harness.Upstream)
 global_rate_limit:
   - {name: quota, key_by: ip, quota: 100, per: month}
   - {name: rate, key_by: ip, rate: 1, per: day, burst: 300}
-routes: [{path: "/*", ` + route + `}]`)
+routes:
+  - ` + route)
 
 	upstream := harness.StartUpstream(t)
 	return harness.StartWithMiddleware(t, config, handlers, "UPSTREAM="+upstream.URL, "ADDR="+upstream.Addr), upstream
 }
 
-// expectCharges waits until this many requests have ended. All count for the rate, and some for the quota.
-func expectCharges(t *testing.T, n *harness.Node, requests, wantQuota int) {
-	t.Helper()
-	testutil.Eventually(t, "all requests are logged", func() bool { return n.Log.Count(`"bytes_out"`) == requests })
+// charges are what the two limits of startMetered have counted. The rate counts every request.
+type charges struct{ rate, quota int }
 
-	quota := nodetest.LimitOf(n, t, "quota", "127.0.0.1").Used
-	rate := nodetest.LimitOf(n, t, "rate", "127.0.0.1").Used
-	if quota != wantQuota || rate != requests {
-		t.Errorf("used %d of the quota and %d of the rate, want %d and %d", quota, rate, wantQuota, requests)
+// expectCharges waits until want.rate requests have ended, and compares the charges.
+func expectCharges(t *testing.T, node *harness.Node, want charges) {
+	t.Helper()
+	testutil.Eventually(t, "all requests are logged", func() bool { return node.Log.Count(`"bytes_out"`) == want.rate })
+
+	got := charges{
+		rate:  nodetest.LimitOf(node, t, "rate", "127.0.0.1").Used,
+		quota: nodetest.LimitOf(node, t, "quota", "127.0.0.1").Used,
+	}
+	if got != want {
+		t.Errorf("got the charges %+v, want %+v", got, want)
 	}
 }
 
+// A quota is a bill, so it refunds an error for which no upstream has received the request. A rate refunds nothing.
 func TestQuotaChargesWhatWasSentOrServed(t *testing.T) {
 	t.Parallel()
-	f := func(name, route, wantStatuses string, wantQuota int, headers ...string) {
-		t.Helper()
-		t.Run(name, func(t *testing.T) {
+	// Each case sends two requests. Nothing listens on port 1.
+	tests := []struct {
+		name         string
+		route        string
+		headers      []string
+		wantStatuses string
+		wantQuota    int
+	}{
+		// These are refunded.
+		{name: "refused", route: `{path: /a, upstream: "http://127.0.0.1:1"}`, wantStatuses: "2×502"},
+		{name: "refused with HTTP2", route: `{path: /a, upstream: "h2c://127.0.0.1:1"}`, wantStatuses: "2×502"},
+		{
+			name:         "refused twice",
+			route:        `{path: /a, upstream: "http://127.0.0.1:1", retry: {attempts: 1, backoff_ms: 0}}`,
+			wantStatuses: "2×502",
+		},
+		{
+			name: "open breaker",
+			route: `{path: /a, upstream: "http://127.0.0.1:1",
+                     breaker: {failures: 1, failure_ratio: 1, open_ms: 600000}}`,
+			wantStatuses: "1×502 1×503",
+		},
+		{name: "failed handshake", route: `{path: /a, upstream: "https://${ADDR}"}`, wantStatuses: "2×502"},
+		{
+			name:  "WebSocket",
+			route: `{path: /a, upstream: "http://127.0.0.1:1"}`,
+			headers: []string{
+				"Connection", "Upgrade", "Upgrade", "websocket",
+				"Sec-WebSocket-Version", "13", "Sec-WebSocket-Key", "dGhlIHNhbXBsZSBub25jZQ==",
+			},
+			wantStatuses: "2×502",
+		},
+		{
+			name:         "cache miss",
+			route:        `{path: /a, upstream: "http://127.0.0.1:1", cache: {ttl_s: 600}}`,
+			wantStatuses: "2×502",
+		},
+		{
+			name:         "only if cached",
+			route:        `{path: /a, upstream: "${UPSTREAM}", cache: {ttl_s: 600}}`,
+			headers:      []string{"Cache-Control", "only-if-cached"},
+			wantStatuses: "2×504",
+		},
+		{
+			name:         "middleware",
+			route:        `{path: /a, upstream: "http://127.0.0.1:1", middleware: [next]}`,
+			wantStatuses: "2×502",
+		},
+		{
+			name:         "error page of a middleware",
+			route:        `{path: /a, upstream: "http://127.0.0.1:1", middleware: [apologize]}`,
+			wantStatuses: "2×503",
+		},
+		{
+			name: "a later limit rejects the second request",
+			route: `{path: /a, upstream: "${UPSTREAM}", middleware: [next],
+                     rate_limit: {key_by: "header:A", rate: 1, per: day}}`,
+			wantStatuses: "1×200 1×429",
+			wantQuota:    1,
+		},
+
+		// These are charged.
+		{name: "forwarded", route: `{path: /a, upstream: "${UPSTREAM}"}`, wantStatuses: "2×200", wantQuota: 2},
+		{
+			name:         "cache hit",
+			route:        `{path: /a, upstream: "${UPSTREAM}", cache: {ttl_s: 600}}`,
+			wantStatuses: "2×200",
+			wantQuota:    2,
+		},
+		{name: "fixed error", route: `{path: /a, respond: {status: 503}}`, wantStatuses: "2×503", wantQuota: 2},
+		{
+			name:         "fallback of a middleware",
+			route:        `{path: /a, upstream: "http://127.0.0.1:1", middleware: [fallback]}`,
+			wantStatuses: "2×200",
+			wantQuota:    2,
+		},
+		{
+			name:         "wrong password for a middleware",
+			route:        `{path: /a, upstream: "${UPSTREAM}", middleware: [reject]}`,
+			wantStatuses: "2×401",
+			wantQuota:    2,
+		},
+		{
+			name:         "response that a middleware discards",
+			route:        `{path: /a, upstream: "${UPSTREAM}", middleware: [apologize]}`,
+			wantStatuses: "2×503",
+			wantQuota:    2,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			n, _ := startMetered(t, route)
-			if got := statuses(n, "/a", 2, headers...); got != wantStatuses {
-				t.Errorf("got %s, want %s", got, wantStatuses)
-			}
-			expectCharges(t, n, 2, wantQuota)
+			node, _ := startMetered(t, test.route)
+
+			expectStatuses(t, node, "/a", 2, test.wantStatuses, test.headers...)
+
+			expectCharges(t, node, charges{rate: 2, quota: test.wantQuota})
 		})
 	}
-	const cached = ", cache: {ttl_s: 600}"
-
-	f("refused", deadUpstream, "2×502", 0)
-	f("refused with HTTP2", `upstream: "h2c://127.0.0.1:1"`, "2×502", 0)
-	f("refused twice", deadUpstream+", retry: {attempts: 1, backoff_ms: 0}", "2×502", 0)
-	f("open breaker", deadUpstream+", breaker: {failures: 1, failure_ratio: 1, open_ms: 600000}", "1×502 1×503", 0)
-	f("failed handshake", `upstream: "https://${ADDR}"`, "2×502", 0)
-	f("WebSocket", deadUpstream, "2×502", 0, "Connection", "Upgrade", "Upgrade", "websocket",
-		"Sec-WebSocket-Version", "13", "Sec-WebSocket-Key", "dGhlIHNhbXBsZSBub25jZQ==")
-	f("cache miss", deadUpstream+cached, "2×502", 0)
-	f("only if cached", liveUpstream+cached, "2×504", 0, "Cache-Control", "only-if-cached")
-	f("middleware", deadUpstream+", middleware: [next]", "2×502", 0)
-	f("error page of a middleware", deadUpstream+", middleware: [apologize]", "2×503", 0)
-	f("later limit", liveUpstream+`, middleware: [next], rate_limit: {key_by: "header:A", rate: 1, per: day}`,
-		"1×200 1×429", 1)
-
-	f("forwarded", liveUpstream, "2×200", 2)
-	f("cache hit", liveUpstream+cached, "2×200", 2)
-	f("fixed error", "respond: {status: 503}", "2×503", 2)
-	f("fallback of a middleware", deadUpstream+", middleware: [fallback]", "2×200", 2)
-	f("wrong password for a middleware", liveUpstream+", middleware: [reject]", "2×401", 2)
-	f("response that a middleware discards", liveUpstream+", middleware: [apologize]", "2×503", 2)
 }
 
 func TestQuotaIsRefundedIfUpstreamIsUnreachable(t *testing.T) {
@@ -104,24 +172,31 @@ func TestQuotaIsRefundedIfUpstreamIsUnreachable(t *testing.T) {
 
 	unresolvable := "http://upstream.onion" // Go refuses it without asking a DNS server (RFC 7686)
 	for _, url := range []string{"https://" + silent.Addr().String(), "h2c://" + silent.Addr().String(), unresolvable} {
-		n, _ := startMetered(t, fmt.Sprintf("upstream: %q, timeout_ms: 50", url))
-		n.Get("/a")
-		harness.Request(t, http.MethodPost, n.URL("/a"), "\x00\x00\x00\x00\x00",
+		node, _ := startMetered(t, `{path: /a, upstream: "`+url+`", timeout_ms: 50}`)
+
+		// The first request runs into the route's timeout, and the second into its own gRPC deadline.
+		node.Get("/a")
+		harness.Request(t, http.MethodPost, node.URL("/a"), "\x00\x00\x00\x00\x00",
 			"Content-Type", "application/grpc-web", "Grpc-Timeout", "10m")
-		expectCharges(t, n, 2, 0)
+
+		expectCharges(t, node, charges{rate: 2, quota: 0})
 	}
 }
 
-func TestQuotaOfInvalidBody(t *testing.T) {
+func TestInvalidBodyUsesQuotaOnlyIfForwardingHasBegun(t *testing.T) {
 	t.Parallel()
 	const head = "POST /a HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
-	for _, route := range []string{liveUpstream, liveUpstream + ", middleware: [next]"} {
-		n, _ := startMetered(t, route)
-		nodetest.Dial(t, n, head+"invalid\r\n")
-		expectCharges(t, n, 1, 0)
+	for _, route := range []string{
+		`{path: /a, upstream: "${UPSTREAM}"}`,
+		`{path: /a, upstream: "${UPSTREAM}", middleware: [next]}`,
+	} {
+		node, _ := startMetered(t, route)
+
+		nodetest.Dial(t, node, head+"invalid\r\n")
+		expectCharges(t, node, charges{rate: 1, quota: 0})
 
 		// The upstream has received the beginning, and may have acted on it.
-		nodetest.Dial(t, n, head+"20000\r\n"+strings.Repeat("a", 0x20000)+"\r\ninvalid\r\n")
-		expectCharges(t, n, 2, 1)
+		nodetest.Dial(t, node, head+"20000\r\n"+strings.Repeat("a", 0x20000)+"\r\ninvalid\r\n")
+		expectCharges(t, node, charges{rate: 2, quota: 1})
 	}
 }

@@ -27,31 +27,33 @@ func startRecipe(t *testing.T, guide, heading, sections string) *harness.Node {
 	return harness.StartWithClock(t, nodetest.ConfigFile(routes+sections), func() time.Time { return now })
 }
 
+// A preflight has no token. If the quota applied to it, the address would be limited to 10, however large the plan.
 func TestRecipeForPreflightsUsesNoQuota(t *testing.T) {
 	t.Parallel()
-	n := startRecipe(t, "docs/guides/headers-and-cors.md", "If the upstream does its own CORS", `
+	node := startRecipe(t, "docs/guides/headers-and-cors.md", "If the upstream does its own CORS", `
 plans: {default: [], pro: []}
 defaults: {rate_limit: {name: calls, key_by: user, quota: 10, per: month, by_plan: {pro: 100000}}}`)
 	token := nodetest.TokenWith(t, map[string]any{"plan": "pro"})
 
 	const calls = 30
 	for i := range calls {
-		preflight := harness.Request(t, http.MethodOptions, n.URL("/api/a"), "",
+		preflight := harness.Request(t, http.MethodOptions, node.URL("/api/a"), "",
 			"Origin", "https://app.example.com", "Access-Control-Request-Method", http.MethodGet)
-		call := n.Get("/api/a", "Authorization", token)
+		call := node.Get("/api/a", "Authorization", token)
 		if preflight.Status != http.StatusOK || call.Status != http.StatusOK {
 			t.Fatalf("call %d: got status %d, and %d for its preflight", i+1, call.Status, preflight.Status)
 		}
 	}
 
-	if got := nodetest.LimitOf(n, t, "calls", "ann").Used; got != calls {
+	if got := nodetest.LimitOf(node, t, "calls", "ann").Used; got != calls {
 		t.Errorf("%d calls are billed, want %d", got, calls)
 	}
 }
 
+// The guide allows a user 20 messages a minute. Inventing or omitting the name of the tool must not raise that.
 func TestRecipeForMCPHoldsWithAnyToolName(t *testing.T) {
 	t.Parallel()
-	n := startRecipe(t, "docs/guides/language-models.md", "MCP servers", "")
+	node := startRecipe(t, "docs/guides/language-models.md", "MCP servers", "")
 	const body = `{"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "search"}}`
 
 	for user, headersOf := range map[string]func(call int) []string{
@@ -64,7 +66,7 @@ func TestRecipeForMCPHoldsWithAnyToolName(t *testing.T) {
 		served := 0
 		for call := range 60 {
 			headers := append(headersOf(call), "Authorization", token)
-			if harness.Request(t, http.MethodPost, n.URL("/mcp"), body, headers...).Status == http.StatusOK {
+			if harness.Request(t, http.MethodPost, node.URL("/mcp"), body, headers...).Status == http.StatusOK {
 				served++
 			}
 		}

@@ -1,6 +1,7 @@
 package limits
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -8,12 +9,13 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // startBudget runs a node with a token budget, and a provider that always sends this response.
 func startBudget(t *testing.T, contentType, response string) *harness.Node {
 	t.Helper()
-	n, provider := nodetest.Start(t, `routes:
+	node, provider := nodetest.Start(t, `routes:
   - path: /a
     upstream: "${UPSTREAM}"
     rate_limit: {name: tokens, key_by: global, quota: 100000, per: month, cost: 100, cost_from: llm_tokens}`)
@@ -21,72 +23,109 @@ func startBudget(t *testing.T, contentType, response string) *harness.Node {
 		w.Header().Set("Content-Type", contentType)
 		_, _ = io.WriteString(w, response)
 	})
-	return n
+	return node
 }
 
-// expectTokens checks what the only request of a node has cost.
-func expectTokens(t *testing.T, n *harness.Node, want int, wantUnknown float64) {
-	t.Helper()
-	nodetest.WaitForLog(t, n, `"bytes_out"`)
+// tokenCost is what a request has been charged, and how often the metric has counted its cost as unknown.
+type tokenCost struct{ tokens, unknown int }
 
-	used := nodetest.LimitOf(n, t, "tokens", "").Used
-	unknown := n.Metrics().Sum("gateway_limiter_unknown_costs_total")
-	if used != want || unknown != wantUnknown {
-		t.Errorf("got %d tokens and %g unknown costs, want %d and %g", used, unknown, want, wantUnknown)
+// expectTokens checks what the only request of a node has cost.
+func expectTokens(t *testing.T, node *harness.Node, want tokenCost) {
+	t.Helper()
+	nodetest.WaitForLog(t, node, `"bytes_out"`)
+
+	got := tokenCost{
+		tokens:  nodetest.LimitOf(node, t, "tokens", "").Used,
+		unknown: int(node.Metrics().Sum("gateway_limiter_unknown_costs_total")),
+	}
+	if got != want {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
 
 func TestUsageIsUnderstoodOrCountedAsUnknown(t *testing.T) {
 	t.Parallel()
-	f := func(name, contentType, response string, want int, wantUnknown float64) {
+	const promptBytes = 2000
+	f := func(contentType, response string, want tokenCost) {
 		t.Helper()
-		t.Run(name, func(t *testing.T) {
+		t.Run(testutil.CaseName(response), func(t *testing.T) {
 			t.Parallel()
-			n := startBudget(t, contentType, response)
-			harness.Request(t, http.MethodPost, n.URL("/a"), strings.Repeat("a", 2000))
-			expectTokens(t, n, want, wantUnknown)
+			node := startBudget(t, contentType, response)
+
+			harness.Request(t, http.MethodPost, node.URL("/a"), strings.Repeat("a", promptBytes))
+
+			expectTokens(t, node, want)
 		})
 	}
 	const document, events = "application/json", "text/event-stream"
+
+	// Bedrock.
+	f(document, `{"usage":{"totalTokens":2527}}`, tokenCost{tokens: 2527})
+
+	// Cohere, v2 and v1. Only the billed units count.
 	const cohere = `{"billed_units":{"input_tokens":40,"output_tokens":2},"tokens":{"input_tokens":540}}`
+	f(document, `{"usage":`+cohere+`}`, tokenCost{tokens: 40 + 2})
+	f(events, `data: {"type":"message-end","delta":{"usage":`+cohere+"}}\n\n", tokenCost{tokens: 40 + 2})
+	f(document, `{"meta":`+cohere+`}`, tokenCost{tokens: 40 + 2})
+	f("application/stream+json", "{}\n"+`{"response":{"meta":`+cohere+`}}`, tokenCost{tokens: 40 + 2})
+	f(document, `{"meta":{"billed_units":{"input_tokens":4,"image_tokens":3}}}`, tokenCost{tokens: 4 + 3})
 
-	f("Bedrock", document, `{"usage":{"totalTokens":2527}}`, 2527, 0)
-	f("Cohere", document, `{"usage":`+cohere+`}`, 42, 0)
-	f("Cohere stream", events, `data: {"type":"message-end","delta":{"usage":`+cohere+"}}\n\n", 42, 0)
-	f("Cohere v1", document, `{"meta":`+cohere+`}`, 42, 0)
-	f("Cohere v1 stream", "application/stream+json", "{}\n"+`{"response":{"meta":`+cohere+`}}`, 42, 0)
-	f("Cohere embeddings", document, `{"meta":{"billed_units":{"input_tokens":4,"image_tokens":3}}}`, 7, 0)
-	f("Gemini", document, `{"usageMetadata":{"promptTokenCount":5,"totalTokenCount":9}}`, 9, 0)
-	f("Gemini embeddings", document, `{"usageMetadata":{"promptTokenCount":5}}`, 5, 0)
-	f("error event", events, `data: {"error":{}}`+"\n\n", 0, 0)
+	// Gemini, whose embeddings have no total.
+	f(document, `{"usageMetadata":{"promptTokenCount":5,"totalTokenCount":9}}`, tokenCost{tokens: 9})
+	f(document, `{"usageMetadata":{"promptTokenCount":5}}`, tokenCost{tokens: 5})
 
-	f("another format", document, `{"usage":{"units":2527}}`, 100, 1)
-	f("zeros", document, `{"usage":{"total_tokens":0}}`, 100, 1)
-	f("stream without usage", events, "data: {}\n\n", 501, 1)
-	f("Bedrock stream", "application/vnd.amazon.eventstream", "\x00\x00", 500, 1)
+	// An error is free.
+	f(events, `data: {"error":{}}`+"\n\n", tokenCost{tokens: 0})
+
+	// A document without a known usage costs the configured 100.
+	f(document, `{"usage":{"units":2527}}`, tokenCost{tokens: 100, unknown: 1})
+	f(document, `{"usage":{"total_tokens":0}}`, tokenCost{tokens: 100, unknown: 1})
+
+	// A stream without one costs an estimate: a token for four bytes of the prompt, and one for each event.
+	f(events, "data: {}\n\n", tokenCost{tokens: promptBytes/4 + 1, unknown: 1})
+	f("application/vnd.amazon.eventstream", "\x00\x00", tokenCost{tokens: promptBytes / 4, unknown: 1})
 }
 
+// A GET without a prompt only reads a response that the provider has stored, and repeats its usage.
 func TestStoredResponseIsNotChargedAgain(t *testing.T) {
 	t.Parallel()
-	f := func(name, method, query, body string, want int, headers ...string) {
-		t.Helper()
-		t.Run(name, func(t *testing.T) {
+	const usage = 2527
+	tests := []struct {
+		name       string
+		method     string
+		url        string
+		body       string
+		headers    []string
+		wantTokens int
+	}{
+		{name: "read", method: "GET", url: "/a"},
+		{name: "options", method: "GET", url: "/a?api-version=1&stream=true&starting_after=4&include%5B%5D=a"},
+
+		{name: "POST", method: "POST", url: "/a", wantTokens: usage},
+		{name: "prompt in the body", method: "GET", url: "/a", body: "Hi", wantTokens: usage},
+		{name: "prompt in the query", method: "GET", url: "/a?stream=true&prompt=Hi", wantTokens: usage},
+		{name: "prompt after a semicolon", method: "GET", url: "/a?stream=true;prompt=Hi", wantTokens: usage},
+		{
+			name:       "method override",
+			method:     "GET",
+			url:        "/a",
+			headers:    []string{"X-HTTP-Method-Override", "POST"},
+			wantTokens: usage,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			n := startBudget(t, "application/json", `{"usage":{"total_tokens":2527}}`)
-			harness.Request(t, method, n.URL("/a"+query), body, headers...)
-			expectTokens(t, n, want, 0)
+			node := startBudget(t, "application/json", fmt.Sprintf(`{"usage":{"total_tokens":%d}}`, usage))
+
+			harness.Request(t, test.method, node.URL(test.url), test.body, test.headers...)
+
+			expectTokens(t, node, tokenCost{tokens: test.wantTokens})
 		})
 	}
-	f("read", "GET", "", "", 0)
-	f("read with options", "GET", "?api-version=1&stream=true&starting_after=4&include%5B%5D=a", "", 0)
-
-	f("POST", "POST", "", "", 2527)
-	f("prompt in the body", "GET", "", "Hi", 2527)
-	f("prompt in the query", "GET", "?stream=true&prompt=Hi", "", 2527)
-	f("prompt after a semicolon", "GET", "?stream=true;prompt=Hi", "", 2527)
-	f("method override", "GET", "", "", 2527, "X-HTTP-Method-Override", "POST")
 }
 
+// Reading a stored response is free. But a background job reports its usage only when its result is read.
 func TestResultOfBackgroundJobIsCharged(t *testing.T) {
 	t.Parallel()
 
@@ -99,9 +138,9 @@ func TestResultOfBackgroundJobIsCharged(t *testing.T) {
 		t.Run(body, func(t *testing.T) {
 			t.Parallel()
 
-			n := startBudget(t, "application/json", body)
-			n.Get("/a")
-			expectTokens(t, n, want, 0)
+			node := startBudget(t, "application/json", body)
+			node.Get("/a")
+			expectTokens(t, node, tokenCost{tokens: want})
 		})
 	}
 }

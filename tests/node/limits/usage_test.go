@@ -12,22 +12,24 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// shadowResult is what the cluster page says that a shadow limit would have rejected.
+type shadowResult struct {
+	Rejected int
+	Callers  []string
+}
+
 // expectShadowResults waits until the limits of the first route have these results.
-func expectShadowResults(t *testing.T, n *harness.Node, want string) {
+func expectShadowResults(t *testing.T, node *harness.Node, want []shadowResult) {
 	t.Helper()
-	testutil.Eventually(t, "the results are "+want, func() bool {
-		var view struct {
-			Routes []struct {
-				Limits []struct {
-					Result struct {
-						Rejected int
-						Callers  []string
-					} `json:"shadow_result"`
-				}
-			}
-		}
-		n.AdminRequest(http.MethodGet, "/cluster", "").JSON(t, &view)
-		return fmt.Sprint(view.Routes[0].Limits) == want
+	type limit struct {
+		Result shadowResult `json:"shadow_result"`
+	}
+	testutil.Eventually(t, fmt.Sprintf("the results are %+v", want), func() bool {
+		var view struct{ Routes []struct{ Limits []limit } }
+		node.AdminRequest(http.MethodGet, "/cluster", "").JSON(t, &view)
+		return slices.EqualFunc(view.Routes[0].Limits, want, func(got limit, want shadowResult) bool {
+			return got.Result.Rejected == want.Rejected && slices.Equal(got.Result.Callers, want.Callers)
+		})
 	})
 }
 
@@ -44,38 +46,43 @@ routes:
       - {name: large, key_by: user, quota: 9, per: month, shadow: true}
       - {name: enforced, key_by: user, rate: 12, per: day}
 `
-	n, _ := nodetest.Start(t, sections)
+	node, _ := nodetest.Start(t, sections)
 
-	statuses(n, "/ann", 20, bearer(t, claims{"sub": "ann"})...) // the last 8 are rejected anyway
-	statuses(n, "/bob", 2, bearer(t, claims{"sub": "bob"})...)
+	statuses(node, "/ann", 20, bearer(t, claims{"sub": "ann"})...) // the last 8 are rejected anyway
+	statuses(node, "/bob", 2, bearer(t, claims{"sub": "bob"})...)
 
-	expectShadowResults(t, n, "[{{12 [bob ann]}} {{9 [ann]}} {{3 [ann]}} {{0 []}}]")
-	nodetest.WaitForLog(t, n, `"limit_shadow":"name:small, name:medium, name:large"`)
-	if got := n.Metrics().Sum("gateway_limiter_shadow_rejections_total", `limit="name:medium"`); got != 9 {
+	small := shadowResult{Rejected: (12 - 1) + (2 - 1), Callers: []string{"bob", "ann"}}
+	medium := shadowResult{Rejected: 12 - 3, Callers: []string{"ann"}}
+	large := shadowResult{Rejected: 12 - 9, Callers: []string{"ann"}}
+	var none shadowResult
+	expectShadowResults(t, node, []shadowResult{small, medium, large, none})
+	nodetest.WaitForLog(t, node, `"limit_shadow":"name:small, name:medium, name:large"`)
+	if got := node.Metrics().Sum("gateway_limiter_shadow_rejections_total", `limit="name:medium"`); got != 9 {
 		t.Errorf("the metric is %v, want 9", got)
 	}
 
 	// A candidate with another number starts again.
-	nodetest.Reload(t, n, nodetest.ConfigFile(strings.Replace(sections, "rate: 3,", "rate: 4,", 1)))
-	expectShadowResults(t, n, "[{{12 [bob ann]}} {{0 []}} {{3 [ann]}} {{0 []}}]")
+	nodetest.Reload(t, node, nodetest.ConfigFile(strings.Replace(sections, "rate: 3,", "rate: 4,", 1)))
+	expectShadowResults(t, node, []shadowResult{small, none, large, none})
 }
 
-// The second request would be admitted, although less is left than the first one has cost.
+// Each request costs 60 of 100. Both limits admit the second one, although only 40 are left, and reject the third.
 func TestShadowQuotaWithCostsAgreesWithAnEnforcedOne(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
+defaults: {upstream: "${UPSTREAM}"}
 routes:
-  - {path: /shadow, upstream: "${UPSTREAM}", rate_limit: {quota: 100, per: month, cost_from: "header:X-Cost", shadow: true}}
-  - {path: /enforced, upstream: "${UPSTREAM}", rate_limit: {quota: 100, per: month, cost_from: "header:X-Cost"}}
+  - {path: /shadow, rate_limit: {quota: 100, per: month, cost_from: "header:X-Cost", shadow: true}}
+  - {path: /enforced, rate_limit: {quota: 100, per: month, cost_from: "header:X-Cost"}}
 `)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X-Cost", "60") })
 
 	for i := range 3 {
 		for _, path := range []string{"/shadow", "/enforced"} {
 			id := fmt.Sprint(path[1:], i)
-			n.Get(path, "X-Request-ID", id)
+			node.Get(path, "X-Request-ID", id)
 
-			line := nodetest.WaitForLog(t, n, `"request_id":"`+id+`"`)
+			line := nodetest.WaitForLog(t, node, `"request_id":"`+id+`"`)
 			isRejected := strings.Contains(line, "limit_shadow") || strings.Contains(line, `"status":429`)
 			if isRejected != (i == 2) {
 				t.Errorf("got %s, want only the third request to be rejected", line)
@@ -86,19 +93,19 @@ routes:
 
 func TestShadowResultMasksHeaders(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: "header:X-Pin", rate: 1, per: day, shadow: true}}]`)
 
-	statuses(n, "/", 2, "X-Pin", "planted")
+	statuses(node, "/", 2, "X-Pin", "planted")
 	testutil.Eventually(t, "the result has a fingerprint", func() bool {
-		body := n.AdminRequest(http.MethodGet, "/cluster", "").Body
+		body := node.AdminRequest(http.MethodGet, "/cluster", "").Body
 		return strings.Contains(body, `"hidden:`) && !strings.Contains(body, "planted")
 	})
 }
 
 func TestAccessLogHasCosts(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 routes:
   - path: "/*"
     upstream: "${UPSTREAM}"
@@ -112,16 +119,19 @@ routes:
 		fmt.Fprint(w, "abc")
 	})
 
-	n.Get("/unknown")
-	nodetest.WaitForLog(t, n, "/unknown", `"costs":{"capped":5,"trial":1,"counted":3},"costs_estimated":true`)
-	n.Get("/known?cost=700")
-	nodetest.WaitForLog(t, n, "/known", `"costs":{"capped":100,"trial":700,"counted":3},"costs_estimated":false`)
+	// Without X-Cost, each limit charges its configured cost. The body has 3 bytes.
+	node.Get("/unknown")
+	nodetest.WaitForLog(t, node, "/unknown", `"costs":{"capped":5,"trial":1,"counted":3},"costs_estimated":true`)
+
+	// A reported cost is capped at the quota, unless that is a shadow quota.
+	node.Get("/known?cost=700")
+	nodetest.WaitForLog(t, node, "/known", `"costs":{"capped":100,"trial":700,"counted":3},"costs_estimated":false`)
 }
 
 // A claim sets a real limit, even if the quota is unlimited for everybody else.
 func TestNumberFromLimitsAnUnlimitedQuota(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 routes:
   - path: "/*"
     upstream: "${UPSTREAM}"
@@ -129,13 +139,14 @@ routes:
     rate_limit: {key_by: user, quota: unlimited, per: month, number_from: "claim:quota"}
 `)
 
-	expectStatuses(t, n, "/", 3, bearer(t, claims{"sub": "ann"}), "3×200")
-	expectStatuses(t, n, "/", 3, bearer(t, claims{"sub": "bob", "quota": "2"}), "2×200 1×429")
+	expectStatuses(t, node, "/", 3, "3×200", bearer(t, claims{"sub": "ann"})...)
+	expectStatuses(t, node, "/", 3, "2×200 1×429", bearer(t, claims{"sub": "bob", "quota": "2"})...)
 }
 
-func TestAllLimitsOfACaller(t *testing.T) {
+// An operator can search all limits by the name of an API key, a user, a claim or an address.
+func TestLookupFindsAllLimitsOfACaller(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 api_keys: [{name: shop, hash: "`+nodetest.KeyHash("key")+`", claims: {org: acme, plan: pro}}]
 plans: {default: [], pro: []}
 global_rate_limit: {rps: 1000}
@@ -148,38 +159,47 @@ routes:
       - {name: user, key_by: user, quota: 50, per: month}
       - {name: address, key_by: ip, quota: unlimited, per: month}
 `)
-	expectStatuses(t, n, "/", 3, []string{"X-API-Key", "key"}, "2×200 1×429")
-	n.Get("/")
+	expectStatuses(t, node, "/", 3, "2×200 1×429", "X-API-Key", "key")
+	node.Get("/")
 
-	f := func(key string, want ...string) {
+	type bucket struct {
+		Limit, Key, Plan string
+		Used, Capacity   int
+	}
+	f := func(key string, want ...bucket) {
 		t.Helper()
-		var buckets []struct {
-			Limit, Key     string
-			Used, Capacity int
-			Plan           string
-		}
-		n.AdminRequest(http.MethodGet, "/limits?key="+key, "").JSON(t, &buckets)
+		var buckets []bucket
+		node.AdminRequest(http.MethodGet, "/limits?key="+key, "").JSON(t, &buckets)
 
-		var got []string
-		for _, b := range buckets {
-			if b.Used > 0 || b.Plan != "" || (b.Limit == "org" && b.Capacity > 0) {
-				got = append(got, fmt.Sprint(b))
-			}
-		}
+		// Unused buckets do not matter, unless they claim to know the plan, or a capacity that depends on it.
+		got := slices.DeleteFunc(buckets, func(b bucket) bool {
+			knowsPlan := b.Plan != "" || (b.Limit == "org" && b.Capacity > 0)
+			return b.Used == 0 && !knowsPlan
+		})
 		if !slices.Equal(got, want) {
-			t.Errorf("%s: got %q, want %q", key, got, want)
+			t.Errorf("%s: got %+v, want %+v", key, got, want)
 		}
 	}
-	f("shop", "{org acme 2 2 pro}", "{user key:shop 2 50 pro}")
-	f("key:shop", "{org acme 2 2 pro}", "{user key:shop 2 50 pro}")
-	f("acme", "{org acme 2 2 pro}")
-	f("127.0.0.1", "{ip:name:org 127.0.0.1 1 1 }", "{ip:name:user 127.0.0.1 1 50 }", "{address 127.0.0.1 3 0 }")
+
+	ofOrg := bucket{Limit: "org", Key: "acme", Plan: "pro", Used: 2, Capacity: 2}
+	ofUser := bucket{Limit: "user", Key: "key:shop", Plan: "pro", Used: 2, Capacity: 50}
+	f("shop", ofOrg, ofUser)
+	f("key:shop", ofOrg, ofUser)
+	f("acme", ofOrg)
+
+	// The anonymous request has neither a user nor a claim, so all three limits count it by its address.
+	f("127.0.0.1",
+		bucket{Limit: "ip:name:org", Key: "127.0.0.1", Used: 1, Capacity: 1},
+		bucket{Limit: "ip:name:user", Key: "127.0.0.1", Used: 1, Capacity: 50},
+		bucket{Limit: "address", Key: "127.0.0.1", Used: 2 + 1})
+
 	f("nobody")
 	f("nobody") // the first lookup has created buckets, but they say nothing about the caller's plan
 
 	testutil.Eventually(t, "the refusal names the customer and the cause", func() bool {
-		var refusals []struct{ Caller, Reason string }
-		n.AdminRequest(http.MethodGet, "/refusals", "").JSON(t, &refusals)
-		return fmt.Sprint(refusals) == "[{acme monthly quota used up}]"
+		type refusal struct{ Caller, Reason string }
+		var refusals []refusal
+		node.AdminRequest(http.MethodGet, "/refusals", "").JSON(t, &refusals)
+		return slices.Equal(refusals, []refusal{{Caller: "acme", Reason: "monthly quota used up"}})
 	})
 }
