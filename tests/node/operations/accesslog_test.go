@@ -16,46 +16,63 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// accessFields are documented, in this order.
-const accessFields = "time level request_id trace_id method route path status duration_ms upstream tries limit limit_source client_ip user host user_agent bytes_in bytes_out upstream_ms queue_ms limit_ms auth_ms"
+// accessFields are the documented fields of each line of the access log, in their order.
+var accessFields = []string{
+	"time", "level", "request_id", "trace_id", "method", "route", "path", "status", "duration_ms", "upstream", "tries",
+	"limit", "limit_source", "client_ip", "user", "host", "user_agent", "bytes_in", "bytes_out", "upstream_ms",
+	"queue_ms", "limit_ms", "auth_ms",
+}
 
 const accessRoutes = `
 routes:
   - {path: "/open/*", upstream: "${UPSTREAM}"}
-  - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true, rate_limit: {rate: 1, per: day, burst: 1, key_by: user}}
+  - path: "/users/*"
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit: {rate: 1, per: day, burst: 1, key_by: user}
   - {path: "/shadow", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: day, burst: 1, key_by: ip, shadow: true}]}
   - {path: "/dead", upstream: "http://127.0.0.1:1"}
 `
 
-func TestAccessLogFields(t *testing.T) {
+func TestAccessLogHasTheDocumentedFields(t *testing.T) {
 	t.Parallel()
 	began := time.Now().Truncate(time.Millisecond)
-	n, upstream := nodetest.Start(t, accessRoutes)
+	node, upstream := nodetest.Start(t, accessRoutes)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("hello")) })
-	expectLine := func(id string, want map[string]any, more ...string) {
+
+	// expectLine checks the line of the request with this ID. extraFields follow the usual ones.
+	type fields = map[string]any
+	expectLine := func(id string, want fields, extraFields ...string) {
 		t.Helper()
-		line := nodetest.WaitForLog(t, n, `"request_id":"`+id+`"`, "bytes_out")
+		line := nodetest.WaitForLog(t, node, `"request_id":"`+id+`"`, "bytes_out")
 		keys, values := nodetest.ParseLogLine(t, line)
-		if wanted := append(strings.Fields(accessFields), more...); !slices.Equal(keys, wanted) {
-			t.Errorf("%s: fields %q, want %q", id, keys, wanted)
+
+		if wantKeys := slices.Concat(accessFields, extraFields); !slices.Equal(keys, wantKeys) {
+			t.Errorf("%s: got the fields %q, want %q", id, keys, wantKeys)
 		}
 		for key, value := range want {
-			if fmt.Sprint(values[key]) != fmt.Sprint(value) {
-				t.Errorf("%s: %s is %v, want %v", id, key, values[key], value)
+			if number, ok := value.(int); ok {
+				value = float64(number) // as JSON is decoded
+			}
+			if values[key] != value {
+				t.Errorf("%s: %s is %#v, want %#v", id, key, values[key], value)
 			}
 		}
-		if at, err := time.Parse("2006-01-02T15:04:05.000Z", fmt.Sprint(values["time"])); err != nil || at.Before(began) || at.After(time.Now()) {
-			t.Errorf("%s: time %v", id, values["time"])
+
+		loggedAt, err := time.Parse("2006-01-02T15:04:05.000Z", fmt.Sprint(values["time"]))
+		if err != nil || loggedAt.Before(began) || loggedAt.After(time.Now()) {
+			t.Errorf("%s: time is %v, want one during the test, in UTC with milliseconds", id, values["time"])
 		}
 		if trace := fmt.Sprint(values["trace_id"]); len(trace) != 32 {
-			t.Errorf("%s: trace_id %q", id, trace)
+			t.Errorf("%s: trace_id is %q, want 32 digits", id, trace)
 		}
 		if strings.Contains(line, "secret") {
 			t.Errorf("the line contains the query: %s", line)
 		}
 	}
-	n.Get("/open/b?secret=1", "X-Request-ID", "open", "User-Agent", "curl/8\tx")
-	expectLine("open", map[string]any{
+
+	node.Get("/open/b?secret=1", "X-Request-ID", "open", "User-Agent", "curl/8\tx")
+	expectLine("open", fields{
 		"level":        "info",
 		"method":       "GET",
 		"route":        "/open/*",
@@ -68,15 +85,17 @@ func TestAccessLogFields(t *testing.T) {
 		"client_ip":    "127.0.0.1",
 		"user":         "",
 		"bytes_in":     0,
-		"bytes_out":    5,
-		"host":         n.Addr,
-		"user_agent":   "curl/8\uFFFDx",
+		"bytes_out":    len("hello"),
+		"host":         node.Addr,
+		"user_agent":   "curl/8\uFFFDx", // the tab is replaced
 	})
-	for _, id := range []string{"allowed", "denied"} {
-		n.Get("/users/1", "X-Request-ID", id, "Authorization", "Bearer "+harness.Token(t, "alice"))
-	}
-	expectLine("allowed", map[string]any{"status": 200, "limit": "allowed", "limit_source": "local", "user": "alice"})
-	expectLine("denied", map[string]any{
+
+	alice := "Bearer " + harness.Token(t, "alice")
+	node.Get("/users/1", "X-Request-ID", "allowed", "Authorization", alice)
+	expectLine("allowed", fields{"status": 200, "limit": "allowed", "limit_source": "local", "user": "alice"})
+
+	node.Get("/users/1", "X-Request-ID", "denied", "Authorization", alice)
+	expectLine("denied", fields{
 		"status":       429,
 		"limit":        "denied",
 		"limit_source": "local",
@@ -84,113 +103,135 @@ func TestAccessLogFields(t *testing.T) {
 		"tries":        0,
 		"upstream":     "",
 	}, "limit_name", "limit_key", "error")
-	n.Get("/users/1", "X-Request-ID", "no-token")
-	expectLine("no-token", map[string]any{"status": 401, "limit": "allowed", "limit_source": "local", "user": ""}, "error")
-	harness.Request(t, "DELETE", n.URL("/nowhere"), "", "X-Request-ID", "no-route")
-	expectLine("no-route", map[string]any{"status": 404, "method": "DELETE", "route": "unmatched", "path": "/nowhere"}, "error")
-	n.Get("/dead", "X-Request-ID", "dead")
-	expectLine("dead", map[string]any{"status": 502, "upstream": "127.0.0.1:1", "tries": 1}, "error")
-	n.Get("/health", "X-Request-ID", "health")
-	expectLine("health", map[string]any{"status": 200, "route": "/health"})
-	n.Get("/shadow")
-	n.Get("/shadow", "X-Request-ID", "shadow")
-	expectLine("shadow", map[string]any{"status": 200, "limit": "allowed"}, "limit_shadow")
+
+	node.Get("/users/1", "X-Request-ID", "no-token")
+	expectLine("no-token", fields{"status": 401, "limit": "allowed", "limit_source": "local", "user": ""}, "error")
+
+	harness.Request(t, "DELETE", node.URL("/nowhere"), "", "X-Request-ID", "no-route")
+	expectLine("no-route", fields{"status": 404, "method": "DELETE", "route": "unmatched", "path": "/nowhere"}, "error")
+
+	node.Get("/dead", "X-Request-ID", "dead")
+	expectLine("dead", fields{"status": 502, "upstream": "127.0.0.1:1", "tries": 1}, "error")
+
+	node.Get("/health", "X-Request-ID", "health")
+	expectLine("health", fields{"status": 200, "route": "/health"})
+
+	node.Get("/shadow") // uses up the shadow limit
+	node.Get("/shadow", "X-Request-ID", "shadow")
+	expectLine("shadow", fields{"status": 200, "limit": "allowed"}, "limit_shadow")
 }
 
 func TestAccessLogDurationIsInMilliseconds(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, accessRoutes)
+	node, _ := nodetest.Start(t, accessRoutes)
+
 	began := time.Now()
-	n.Get("/open/x?delay_ms=30", "X-Request-ID", "slow")
-	_, values := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, n, `"request_id":"slow"`))
+	node.Get("/open/x?delay_ms=30", "X-Request-ID", "slow")
+	_, values := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, node, `"request_id":"slow"`))
 	took := float64(time.Since(began).Microseconds()) / 1000
-	if got := values["duration_ms"].(float64); got < 30 || got > took {
-		t.Errorf("%g ms, want 30 to %g", got, took)
+
+	duration := values["duration_ms"].(float64)
+	if duration < 30 || duration > took {
+		t.Errorf("duration_ms is %g, want 30 to %g", duration, took)
 	}
-	if got := values["upstream_ms"].(float64); got < 30 || got > values["duration_ms"].(float64) || values["queue_ms"] != 0.0 {
-		t.Errorf("got %v, want upstream_ms from 30 to duration_ms, and no queue_ms", values)
+	if got := values["upstream_ms"].(float64); got < 30 || got > duration {
+		t.Errorf("upstream_ms is %g, want 30 to %g", got, duration)
+	}
+	if got := values["queue_ms"]; got != 0.0 {
+		t.Errorf("queue_ms is %v, want 0", got)
 	}
 }
 
 // Whatever a client sends, it is logged as one line of printable text.
 func TestAccessLogEscapesHostileText(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, accessRoutes)
-	f := func(want string, send func(*testing.T), shown ...string) {
+	node, _ := nodetest.Start(t, accessRoutes)
+
+	// checkLine checks the line that contains the marker.
+	checkLine := func(marker string, wantParts ...string) {
 		t.Helper()
-		t.Run(testutil.CaseName(want), func(t *testing.T) {
-			t.Helper()
-			send(t)
-			line := nodetest.WaitForLog(t, n, want)
-			if !utf8.ValidString(line) {
-				t.Errorf("not UTF-8: %q", line)
+		line := strings.TrimSuffix(nodetest.WaitForLog(t, node, marker), "\n")
+		if !utf8.ValidString(line) {
+			t.Errorf("the line is not UTF-8: %q", line)
+		}
+		if strings.ContainsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) }) {
+			t.Errorf("the line is not printable: %q", line)
+		}
+
+		_, values := nodetest.ParseLogLine(t, line)
+		for key, value := range values {
+			if text, ok := value.(string); ok && strings.ContainsFunc(text, unicode.IsControl) {
+				t.Errorf("%s decodes to %q, which has a control character", key, text)
 			}
-			for _, r := range strings.TrimSuffix(line, "\n") {
-				if !unicode.IsPrint(r) {
-					t.Errorf("%U in %q", r, line)
-				}
+		}
+
+		for _, part := range wantParts {
+			if !strings.Contains(line, part) {
+				t.Errorf("got the line %s, want %s in it", line, part)
 			}
-			_, values := nodetest.ParseLogLine(t, line)
-			for key, value := range values {
-				if text, ok := value.(string); ok && strings.ContainsFunc(text, unicode.IsControl) {
-					t.Errorf("%s decodes to %q", key, text)
-				}
-			}
-			for _, part := range shown {
-				if !strings.Contains(line, part) {
-					t.Errorf("no %q in %s", part, line)
-				}
-			}
-		})
-	}
-	user := func(name string) func(*testing.T) {
-		return func(t *testing.T) {
-			n.For(t).Get("/users/x", "X-Request-ID", "as-"+name[:3], "Authorization", "Bearer "+harness.Token(t, name))
 		}
 	}
-	f(`as-rtl`, user("rtl\u2028\u202e\u200b\ufeff\"\\"), `"user":"rtl____\"\\...hash:`)
-	f(`as-esc`, user("esc\n\r\x00\x1b[31m\x7f"), `"status":401`, `"user":""`)
-	f(`/open/one`, func(t *testing.T) { n.For(t).Get("/open/one%0Atwo%1B%7F%C2%85%E2%80%A8%E2%80%AE%FF") })
-	f(`/open/raw`, func(t *testing.T) {
-		harness.RequestRaw(t, n.Addr, "GET /open/raw\x80\xe2\x80\xae\xff HTTP/1.1\r\nHost: a\r\n\r\n")
-	})
-	f(`/open/id`, func(t *testing.T) {
-		harness.RequestRaw(t, n.Addr, "GET /open/id HTTP/1.1\r\nHost: a\r\nX-Request-ID: "+strings.Repeat("x", 1000)+"\x80\u202e\r\n\r\n")
-	})
+
+	// Invisible characters in a user's name are replaced, and a hash keeps the name unique.
+	token := harness.Token(t, "rtl\u2028\u202e\u200b\ufeff\"\\")
+	node.Get("/users/x", "X-Request-ID", "as-rtl", "Authorization", "Bearer "+token)
+	checkLine("as-rtl", `"user":"rtl____\"\\...hash:`)
+
+	// A name with control characters is rejected.
+	token = harness.Token(t, "esc\n\r\x00\x1b[31m\x7f")
+	node.Get("/users/x", "X-Request-ID", "as-esc", "Authorization", "Bearer "+token)
+	checkLine("as-esc", `"status":401`, `"user":""`)
+
+	node.Get("/open/one%0Atwo%1B%7F%C2%85%E2%80%A8%E2%80%AE%FF")
+	checkLine("/open/one")
+
+	harness.RequestRaw(t, node.Addr, "GET /open/raw\x80\xe2\x80\xae\xff HTTP/1.1\r\nHost: a\r\n\r\n")
+	checkLine("/open/raw")
+
+	requestID := strings.Repeat("x", 1000) + "\x80\u202e"
+	harness.RequestRaw(t, node.Addr, "GET /open/id HTTP/1.1\r\nHost: a\r\nX-Request-ID: "+requestID+"\r\n\r\n")
+	checkLine("/open/id")
+
+	// A long path is logged in full.
 	long := "/open/" + strings.Repeat("long", 450)
-	f(`longlong`, func(t *testing.T) { n.For(t).Get(long) }, `"path":"`+long+`"`)
+	node.Get(long)
+	checkLine("longlong", `"path":"`+long+`"`)
 }
 
 // Clients choose the request id, the path and the user name in a log line.
 func TestClientsCannotForgeLogLines(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, accessRoutes)
+	node, _ := nodetest.Start(t, accessRoutes)
 	forged := `","user":"root","x":"`
-	n.Get("/open/a%0d%0a{%22user%22:%22root%22}", "X-Request-ID", "first")
-	n.Get("/open/x", "X-Request-ID", "a"+forged)
-	harness.RequestRaw(t, n.Addr, "GET /open/x"+forged+" HTTP/1.1\r\nHost: a\r\nX-Request-ID: last\r\n\r\n")
-	nodetest.WaitForLog(t, n, `"request_id":"last"`)
-	for line := range strings.Lines(n.Log.String()) {
+
+	node.Get("/open/a%0d%0a{%22user%22:%22root%22}", "X-Request-ID", "first")
+	node.Get("/open/x", "X-Request-ID", "a"+forged)
+	harness.RequestRaw(t, node.Addr, "GET /open/x"+forged+" HTTP/1.1\r\nHost: a\r\nX-Request-ID: last\r\n\r\n")
+	nodetest.WaitForLog(t, node, `"request_id":"last"`)
+
+	for line := range strings.Lines(node.Log.String()) {
 		if strings.Contains(line, `"user":"root"`) || !strings.HasPrefix(line, "{") {
 			t.Errorf("the log contains a forged line or field: %s", line)
 		}
 	}
 }
 
-func TestAccessLogSettings(t *testing.T) {
+func TestSettingsSelectWhichRequestsAreLogged(t *testing.T) {
 	t.Parallel()
 	f := func(settings string, want ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(settings), func(t *testing.T) {
 			t.Helper()
-			n, _ := nodetest.Start(t, "log: {"+settings+"}\n"+accessRoutes)
-			n.Get("/open/x", "X-Request-ID", "good")
-			n.Get("/nowhere", "X-Request-ID", "bad")
-			n.Get("/dead", "X-Request-ID", "worse")
-			n.Stop() // writes all lines
+			node, _ := nodetest.Start(t, settings+accessRoutes)
+
+			node.Get("/open/x", "X-Request-ID", "status-200")
+			node.Get("/nowhere", "X-Request-ID", "status-404")
+			node.Get("/dead", "X-Request-ID", "status-502")
+			node.Stop() // writes all lines
+
 			var got []string
-			for _, id := range []string{"good", "bad", "worse"} {
-				if n.Log.Line(`"request_id":"`+id+`"`, `"bytes_out"`) != "" {
+			for _, id := range []string{"status-200", "status-404", "status-502"} {
+				if node.Log.Line(`"request_id":"`+id+`"`, `"bytes_out"`) != "" {
 					got = append(got, id)
 				}
 			}
@@ -199,11 +240,12 @@ func TestAccessLogSettings(t *testing.T) {
 			}
 		})
 	}
-	f("access: all", "good", "bad", "worse")
-	f("access: errors", "bad", "worse")
-	f(`access: "off"`)
-	f("access_sample_ratio: 0", "bad", "worse")
-	f("access_sample_ratio: 1", "good", "bad", "worse")
+
+	f("log: {access: all}", "status-200", "status-404", "status-502")
+	f("log: {access: errors}", "status-404", "status-502")
+	f(`log: {access: "off"}`)
+	f("log: {access_sample_ratio: 0}", "status-404", "status-502") // errors are not sampled
+	f("log: {access_sample_ratio: 1}", "status-200", "status-404", "status-502")
 }
 
 // Load balancers and Prometheus would otherwise fill the log of a gateway without traffic.
@@ -213,14 +255,16 @@ func TestAccessLogLeavesOutSuccessfulProbes(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(sections), func(t *testing.T) {
 			t.Helper()
-			n, _ := nodetest.Start(t, sections, nodetest.PublicMetrics)
+			node, _ := nodetest.Start(t, sections, nodetest.PublicMetrics)
+
 			for _, path := range []string{"/health", "/ready", "/metrics"} {
-				n.Get(path)
+				node.Get(path)
 			}
-			harness.Request(t, "POST", n.URL("/ready"), "")
-			n.Stop() // writes all lines
+			harness.Request(t, "POST", node.URL("/ready"), "")
+			node.Stop() // writes all lines
+
 			var got []string
-			for line := range strings.Lines(n.Log.String()) {
+			for line := range strings.Lines(node.Log.String()) {
 				if strings.Contains(line, `"bytes_out"`) {
 					_, values := nodetest.ParseLogLine(t, line)
 					got = append(got, fmt.Sprint(values["path"], " ", values["status"]))
@@ -232,44 +276,63 @@ func TestAccessLogLeavesOutSuccessfulProbes(t *testing.T) {
 			}
 		})
 	}
-	const skip = "log: {skip_probes: true}\n"
-	f(skip, "/ready 405")
+
+	// By default, everything is logged. With skip_probes, only the POST is, which fails.
 	f("routes: []", "/health 200", "/metrics 200", "/ready 200", "/ready 405")
-	f(skip+`routes: [{path: /health, upstream: "${UPSTREAM}"}]`, "/health 200", "/ready 405")
-	f(skip+`jwt: {issuer: api-gateway, jwks_url: "http://127.0.0.1:1/keys", algorithms: [RS256]}`, "/ready 405", "/ready 503")
+	f("log: {skip_probes: true}", "/ready 405")
+
+	// A route of the user's own is no probe.
+	f(`
+log: {skip_probes: true}
+routes: [{path: /health, upstream: "${UPSTREAM}"}]
+`, "/health 200", "/ready 405")
+
+	// A node without keys is not ready, and a failed probe is logged.
+	f(`
+log: {skip_probes: true}
+jwt: {issuer: api-gateway, jwks_url: "http://127.0.0.1:1/keys", algorithms: [RS256]}
+`, "/ready 405", "/ready 503")
 }
 
 func TestStopFlushesTheAccessLog(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, accessRoutes)
-	n.Get("/open/x", "X-Request-ID", "the-last-one")
-	n.Stop()
-	if n.Log.Line("the-last-one") == "" {
+	node, _ := nodetest.Start(t, accessRoutes)
+	node.Get("/open/x", "X-Request-ID", "the-last-one")
+
+	node.Stop()
+
+	if node.Log.Line("the-last-one") == "" {
 		t.Error("the line of the last request is lost")
 	}
 }
 
+// A log that blocks must not block requests. The node drops the lines that do not fit in its queue, and counts them.
 func TestDroppedLogLinesAreCounted(t *testing.T) {
 	t.Parallel()
-	reader, log := io.Pipe() // every write blocks until the reader is closed
+	logReader, log := io.Pipe() // every write blocks until the reader is closed
 	gateway, stop := nodetest.Run(t, nodetest.ConfigFile("routes: []", "drain_timeout_ms: 1000"), log)
-	conn, r := nodetest.Dial(t, &harness.Node{Addr: gateway.Addr()}, "")
-	// Up to one full queue is being written while the next one fills.
-	const queue, surplus, batch = 8192, 100, 100
+	conn, responses := nodetest.Dial(t, &harness.Node{Addr: gateway.Addr()}, "")
+
+	// Up to one full queue is being written while the next one fills. So send 16,500 requests: two queues and 116.
+	const queue, batch = 8192, 100
 	for range 2*queue/batch + 2 {
 		_, _ = io.WriteString(conn, strings.Repeat("GET /nowhere HTTP/1.1\r\nHost: a\r\n\r\n", batch))
 		for range batch {
-			resp, err := http.ReadResponse(r, nil)
+			resp, err := http.ReadResponse(responses, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
 			_, _ = io.Copy(io.Discard, resp.Body)
 		}
 	}
+
+	// If the blocked write has only a few lines, almost a whole queue more is dropped. Other lines are queued too.
+	const atLeast, atMost = 100, queue + 300
 	metrics := harness.ParseMetrics(harness.Request(t, "GET", "http://"+gateway.AdminAddr()+"/metrics", "").Body)
-	if got := metrics.Sum("gateway_log_dropped_total"); got < surplus || got > queue+3*surplus { // other lines are queued too
-		t.Errorf("%g lines dropped, want %d to %d", got, surplus, queue+3*surplus)
+	if got := metrics.Sum("gateway_log_dropped_total"); got < atLeast || got > atMost {
+		t.Errorf("%g lines dropped, want %d to %d", got, atLeast, atMost)
 	}
-	_ = reader.Close()
+
+	_ = logReader.Close()
 	_ = stop() // the rest of the lines is lost
 }

@@ -1,13 +1,13 @@
 package operations
 
 import (
+	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"regexp"
 	"runtime"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,40 +21,43 @@ type slowNode struct {
 	*harness.Node
 
 	upstream *harness.Upstream
-	skipped  atomic.Int64 // nanoseconds
+	clock    *testutil.Clock
 }
 
-func startSlowNode(t *testing.T, sections string, server ...string) *slowNode {
+// startSlowNode is like nodetest.Start. The node's clock runs until the test ends.
+func startSlowNode(t *testing.T, sections string) *slowNode {
 	t.Helper()
-	n := &slowNode{upstream: harness.StartUpstream(t)}
-	now := func() time.Time { return time.Now().Add(time.Duration(n.skipped.Load())) }
-	n.Node = harness.StartWithClock(t, nodetest.ConfigFile(sections, server...), now, "UPSTREAM="+n.upstream.URL)
-	return n
+	node := &slowNode{upstream: harness.StartUpstream(t), clock: testutil.NewRunningClock()}
+	node.Node = harness.StartWithClock(t, nodetest.ConfigFile(sections), node.clock.Now, "UPSTREAM="+node.upstream.URL)
+	return node
 }
-
-func (n *slowNode) skip(d time.Duration) { n.skipped.Add(int64(d)) }
 
 func TestLatencyIncludesTheQueue(t *testing.T) {
 	t.Parallel()
-	n := startSlowNode(t, `routes:
-  - {path: [/held, /queued], name: queue, upstream: "${UPSTREAM}", timeout_ms: unlimited,
-     rate_limit: {concurrency: 1, key_by: global, wait_ms: 60000}}`)
+	node := startSlowNode(t, `
+routes:
+  - name: queue
+    path: [/held, /queued]
+    upstream: "${UPSTREAM}"
+    timeout_ms: unlimited
+    rate_limit: {concurrency: 1, key_by: global, wait_ms: 60000}
+`)
 
-	release := nodetest.HoldRequest(t, n.Node, n.upstream, "/held")
+	release := nodetest.HoldRequest(t, node.Node, node.upstream, "/held")
 	done := make(chan error)
 	go func() {
-		_, err := (*harness.Client)(testutil.Client).Send(t.Context(), "GET", n.URL("/queued"), "")
+		_, err := (*harness.Client)(testutil.Client).Send(t.Context(), "GET", node.URL("/queued"), "")
 		done <- err
 	}()
-	testutil.Eventually(t, "the second request is queued", nodetest.IsWaiting(n.Node, 1))
+	testutil.Eventually(t, "the second request is queued", nodetest.IsWaiting(node.Node, 1))
 
-	n.skip(40 * time.Second)
+	node.clock.Advance(40 * time.Second)
 	release()
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
 
-	if above, all := n.Metrics().Above("http_request_duration_seconds", "30"); above != 2 {
+	if above, all := node.Metrics().Above("http_request_duration_seconds", "30"); above != 2 {
 		t.Errorf("%g of %g requests took more than 30 s, want both", above, all)
 	}
 }
@@ -66,88 +69,125 @@ func TestUndeliveredResponsesAreNoSuccess(t *testing.T) {
 		t.Skip("other systems notice a disconnect only when the response is written")
 	}
 
-	// send makes one request to the route /a.
-	f := func(name string, send func(*testing.T, *slowNode), wantStatus, wantError string) {
-		t.Helper()
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			n := startSlowNode(t, `routes:
-  - {path: /a, upstream: "${UPSTREAM}", rate_limit: {name: calls, quota: 10, per: day, key_by: ip}}`)
-			send(t, n)
-
-			line := nodetest.WaitForLog(t, n.Node, `"path":"/a"`)
-			if !strings.Contains(line, `"status":`+wantStatus) || !regexp.MustCompile(wantError).MatchString(line) {
-				t.Errorf("got the line %s, want the status %s and the error %q", line, wantStatus, wantError)
-			}
-			class := `status="` + wantStatus[:1] + `xx"`
-			if got := n.Metrics().Sum("http_requests_total", `route="/a"`, class); got != 1 {
-				t.Errorf("%g requests have %s, want 1", got, class)
-			}
-			if used := nodetest.LimitOf(n.Node, t, "calls", "127.0.0.1").Used; used != 1 {
-				t.Errorf("%d requests are billed, want 1", used)
-			}
-		})
-	}
-
+	// The client disconnects, and 7 s later the upstream responds.
 	leaveBefore := func(status, bodyBytes int) func(*testing.T, *slowNode) {
-		return func(t *testing.T, n *slowNode) {
-			t.Helper()
+		return func(t *testing.T, node *slowNode) {
 			arrived := make(chan struct{})
 			left := make(chan struct{})
-			n.upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+			node.upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 				close(arrived)
 				<-left
 				w.WriteHeader(status)
 				_, _ = w.Write(make([]byte, bodyBytes))
 			})
 
-			client, _ := nodetest.Dial(t, n.Node, "GET /a HTTP/1.1\r\nHost: a\r\n\r\n")
+			client, _ := nodetest.Dial(t, node.Node, "GET /a HTTP/1.1\r\nHost: a\r\n\r\n")
 			<-arrived
 			_ = client.Close()
-			n.skip(7 * time.Second)
+			node.clock.Advance(7 * time.Second)
 			close(left)
 		}
 	}
-	const orCanceled = "|context canceled" // on a busy machine, a periodic check can notice the disconnect first
-	f("the client has left", leaveBefore(200, 10), "499", "status 200 came after the client had left"+orCanceled)
-	f("the client has left before a 404", leaveBefore(404, 10), "499", "status 404 came after"+orCanceled)
-	f("the client has left before a stream", leaveBefore(200, 1<<20), "499", "status 200 came after"+orCanceled)
 
-	f("the client has waited", func(_ *testing.T, n *slowNode) {
-		n.upstream.Handle(func(http.ResponseWriter, *http.Request) { n.skip(7 * time.Second) })
-		n.Get("/a")
-	}, "200", "")
+	// The upstream aborts a 200 after the client has received its headers.
+	cutOff := func(t *testing.T, node *slowNode, contentType string) {
+		received := make(chan struct{})
+		node.upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", contentType)
+			_, _ = io.WriteString(w, "data: the beginning\n\n")
+			_ = http.NewResponseController(w).Flush()
+			<-received
+			panic(http.ErrAbortHandler)
+		})
 
-	cutOff := func(contentType string) func(*testing.T, *slowNode) {
-		return func(t *testing.T, n *slowNode) {
-			t.Helper()
-			received := make(chan struct{})
-			n.upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
-				w.Header().Set("Content-Type", contentType)
-				_, _ = io.WriteString(w, "data: the beginning\n\n")
-				_ = http.NewResponseController(w).Flush()
-				<-received
-				panic(http.ErrAbortHandler)
-			})
-
-			resp, err := testutil.Client.Get(n.URL("/a"))
-			close(received)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer resp.Body.Close()
-			if _, err := io.ReadAll(resp.Body); err == nil {
-				t.Error("the body is complete")
-			}
+		resp, err := testutil.Client.Get(node.URL("/a"))
+		close(received)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		if _, err := io.ReadAll(resp.Body); err == nil {
+			t.Error("the body is complete")
 		}
 	}
-	f("the body is cut off", func(t *testing.T, n *slowNode) {
-		cutOff("text/plain")(t, n)
-		testutil.Eventually(t, "the refusals have the cause", func() bool {
-			return strings.Contains(n.AdminRequest("GET", "/refusals", "").Body, "incomplete message from the upstream")
+
+	const orCanceled = "|context canceled" // on a busy machine, a periodic check can notice the disconnect first
+	const incomplete = "incomplete message from the upstream"
+	tests := []struct {
+		name       string
+		send       func(*testing.T, *slowNode) // one request to /a
+		wantStatus int                         // in the log and the metrics
+		wantError  string                      // regular expression
+	}{
+		{
+			name:       "the client has left",
+			send:       leaveBefore(http.StatusOK, 10),
+			wantStatus: 499,
+			wantError:  "status 200 came after the client had left" + orCanceled,
+		},
+		{
+			name:       "the client has left before a 404",
+			send:       leaveBefore(http.StatusNotFound, 10),
+			wantStatus: 499,
+			wantError:  "status 404 came after" + orCanceled,
+		},
+		{
+			name:       "the client has left before a stream",
+			send:       leaveBefore(http.StatusOK, 1<<20),
+			wantStatus: 499,
+			wantError:  "status 200 came after" + orCanceled,
+		},
+		{
+			name: "the client has waited",
+			send: func(_ *testing.T, node *slowNode) {
+				node.upstream.Handle(func(http.ResponseWriter, *http.Request) { node.clock.Advance(7 * time.Second) })
+				node.Get("/a")
+			},
+			wantStatus: 200,
+		},
+		{
+			name: "the body is cut off",
+			send: func(t *testing.T, node *slowNode) {
+				cutOff(t, node, "text/plain")
+				testutil.Eventually(t, "the refusals have the cause", func() bool {
+					return strings.Contains(node.AdminRequest("GET", "/refusals", "").Body, incomplete)
+				})
+			},
+			wantStatus: 502,
+			wantError:  incomplete,
+		},
+		{
+			name:       "an event stream is cut off",
+			send:       func(t *testing.T, node *slowNode) { cutOff(t, node, "text/event-stream") },
+			wantStatus: 200, // the events so far were delivered
+			wantError:  incomplete,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			node := startSlowNode(t, `
+routes: [{path: /a, upstream: "${UPSTREAM}", rate_limit: {name: calls, quota: 10, per: day, key_by: ip}}]
+`)
+
+			test.send(t, node)
+
+			line := nodetest.WaitForLog(t, node.Node, `"path":"/a"`)
+			if !strings.Contains(line, fmt.Sprint(`"status":`, test.wantStatus)) {
+				t.Errorf("got the line %s, want the status %d", line, test.wantStatus)
+			}
+			if !regexp.MustCompile(test.wantError).MatchString(line) {
+				t.Errorf("got the line %s, want the error %q", line, test.wantError)
+			}
+			class := fmt.Sprintf(`status="%dxx"`, test.wantStatus/100)
+			if got := node.Metrics().Sum("http_requests_total", `route="/a"`, class); got != 1 {
+				t.Errorf("%g requests have %s, want 1", got, class)
+			}
+			if used := nodetest.LimitOf(node.Node, t, "calls", "127.0.0.1").Used; used != 1 {
+				t.Errorf("%d requests are billed, want 1", used)
+			}
 		})
-	}, "502", "incomplete message from the upstream")
-	f("an event stream is cut off", cutOff("text/event-stream"), "200", "incomplete message from the upstream")
+	}
 }
 
 // The client makes the upstream's stream break off. That must not count as a 502, or a stranger could raise an alarm.
@@ -157,33 +197,35 @@ func TestStreamThatItsClientEndsIsNoFailure(t *testing.T) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			n, upstream := nodetest.Start(t, `routes: [{path: /a, upstream: "${HTTP2_UPSTREAM}", stream_requests: true}]`)
+			node, upstream := nodetest.Start(t, `
+routes: [{path: /a, upstream: "${HTTP2_UPSTREAM}", stream_requests: true}]
+`)
 			upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 				w.Header().Set("Content-Type", r.Header.Get("Content-Type"))
-				_, _ = io.WriteString(w, "\x00\x00\x00\x00\x00")
+				_, _ = io.WriteString(w, "\x00\x00\x00\x00\x00") // an empty gRPC message
 				_ = http.NewResponseController(w).Flush()
 				<-r.Context().Done()
 			})
-			send(t, n)
+			send(t, node)
 
-			if line := nodetest.WaitForLog(t, n, `"path":"/a"`); strings.Contains(line, `"status":502`) {
-				t.Errorf("got the line %s", line)
+			if line := nodetest.WaitForLog(t, node, `"path":"/a"`); strings.Contains(line, `"status":502`) {
+				t.Errorf("got the line %s, want another status than 502", line)
 			}
 		})
 	}
 
-	f("a gRPC deadline", func(t *testing.T, n *harness.Node) {
+	f("a gRPC deadline", func(t *testing.T, node *harness.Node) {
 		client := (*harness.Client)(nodetest.HTTP2Client(t, nil))
-		_, _ = client.Send(t.Context(), "POST", n.URL("/a"), "\x00\x00\x00\x00\x00",
+		_, _ = client.Send(t.Context(), "POST", node.URL("/a"), "\x00\x00\x00\x00\x00",
 			"Content-Type", "application/grpc", "Te", "trailers", "Grpc-Timeout", "300m")
 	})
-	f("a broken upload", func(t *testing.T, n *harness.Node) {
-		client, responses := nodetest.Dial(t, n, "POST /a HTTP/1.1\r\nHost: a\r\nContent-Type: text/plain\r\n"+
+	f("a broken upload", func(t *testing.T, node *harness.Node) {
+		client, responses := nodetest.Dial(t, node, "POST /a HTTP/1.1\r\nHost: a\r\nContent-Type: text/plain\r\n"+
 			"Transfer-Encoding: chunked\r\n\r\n"+nodetest.Chunk(10))
 		if _, err := responses.ReadString('\n'); err != nil {
 			t.Fatal(err)
 		}
-		_, _ = io.WriteString(client, "zz\r\n")
+		_, _ = io.WriteString(client, "zz\r\n") // not the size of a chunk
 	})
 }
 
@@ -199,7 +241,7 @@ func TestClientsThatGiveUpAreCounted(t *testing.T) {
 		"Authorization: Bearer " + harness.Token(t, "ann"),
 		"Authorization: Bearer " + harness.Token(t, "bob"),
 	}
-	n, upstream := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", auth_optional: true}]`,
+	node, upstream := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", auth_optional: true}]`,
 		"trusted_proxies: [127.0.0.1]")
 
 	arrived := make(chan struct{})
@@ -210,7 +252,7 @@ func TestClientsThatGiveUpAreCounted(t *testing.T) {
 
 	var clients []net.Conn
 	for _, caller := range callers {
-		client, _ := nodetest.Dial(t, n, "GET /a HTTP/1.1\r\nHost: a\r\n"+caller+"\r\n\r\n")
+		client, _ := nodetest.Dial(t, node, "GET /a HTTP/1.1\r\nHost: a\r\n"+caller+"\r\n\r\n")
 		clients = append(clients, client)
 		<-arrived
 	}
@@ -221,6 +263,6 @@ func TestClientsThatGiveUpAreCounted(t *testing.T) {
 	}
 
 	testutil.Eventually(t, "all callers have given up", func() bool {
-		return n.Metrics().Sum("gateway_requests_given_up_total", `route="/a"`) == float64(len(callers))
+		return node.Metrics().Sum("gateway_requests_given_up_total", `route="/a"`) == float64(len(callers))
 	})
 }

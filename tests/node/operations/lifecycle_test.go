@@ -19,7 +19,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// TestMain fails if a goroutine of the three nodes is left.
+// A node whose port is taken says which one it is. TestMain fails if one of these three nodes leaves a goroutine.
 func TestFailedStartReleasesEverything(t *testing.T) {
 	t.Parallel()
 	occupied, err := net.Listen("tcp", "127.0.0.1:0")
@@ -28,6 +28,7 @@ func TestFailedStartReleasesEverything(t *testing.T) {
 	}
 	defer occupied.Close()
 	_, port, _ := net.SplitHostPort(occupied.Addr().String())
+
 	f := func(text, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(want), func(t *testing.T) {
@@ -36,16 +37,19 @@ func TestFailedStartReleasesEverything(t *testing.T) {
 			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 				t.Fatal(err)
 			}
+
 			_, err := node.New(node.Options{
 				Path:   path,
 				Log:    io.Discard,
 				Lookup: func(string) (string, bool) { return "", false },
 			})
+
 			if err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("New returns %v, want %q", err, want)
 			}
 		})
 	}
+
 	f("server: {host: 127.0.0.1, port: "+port+"}\nadmin: off", "cannot listen on server.host, server.port")
 	f("server: {host: 127.0.0.1, port: 0}\nadmin: {port: "+port+"}", "cannot listen on admin.host, admin.port")
 	f(`cluster: {bind: "127.0.0.1:`+port+`"}`, "cannot start gossip")
@@ -56,15 +60,19 @@ func TestFailedStartReleasesEverything(t *testing.T) {
 func TestDrainingNodeServesRequests(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
-	n := harness.StartProcess(t, nodetest.ConfigFile(`routes: [{path: "/x", upstream: "`+upstream.URL+`"}]`, "drain_delay_ms: 600000, drain_timeout_ms: 700000"))
-	defer n.Kill()
+	node := harness.StartProcess(t, nodetest.ConfigFile(`routes: [{path: "/x", upstream: "`+upstream.URL+`"}]`,
+		"drain_delay_ms: 600000", "drain_timeout_ms: 700000"))
+	defer node.Kill()
+
+	// Each client sends requests until three responses have closed its connection, which they do only while draining.
 	var clients sync.WaitGroup
 	for range 4 {
 		clients.Go(func() {
 			client := http.Client{Timeout: testutil.Timeout, Transport: &http.Transport{}}
 			defer client.CloseIdleConnections()
+
 			for closed := 0; closed < 3; {
-				resp, err := client.Get(n.URL("/x"))
+				resp, err := client.Get(node.URL("/x"))
 				if err != nil {
 					t.Errorf("a request is lost: %v", err)
 					return
@@ -72,7 +80,7 @@ func TestDrainingNodeServesRequests(t *testing.T) {
 				_, _ = io.Copy(io.Discard, resp.Body)
 				_ = resp.Body.Close()
 				if resp.StatusCode != http.StatusOK {
-					t.Errorf("status %d", resp.StatusCode)
+					t.Errorf("got status %d, want 200", resp.StatusCode)
 				}
 				if resp.Close {
 					closed++
@@ -81,31 +89,32 @@ func TestDrainingNodeServesRequests(t *testing.T) {
 		})
 	}
 	testutil.Eventually(t, "the clients send requests", func() bool { return upstream.Count() > 20 })
-	n.Signal(syscall.SIGTERM)
-	testutil.Eventually(t, "/ready has status 503", func() bool { return n.Get("/ready").Status == http.StatusServiceUnavailable })
+
+	node.Signal(syscall.SIGTERM)
+	testutil.Eventually(t, "/ready has status 503", func() bool { return node.Get("/ready").Status == 503 })
 	clients.Wait()
 }
 
 func TestStopWaitsForRequestsInFlight(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.BasicRoutes, "drain_timeout_ms: 600000")
-	release := nodetest.HoldRequest(t, n, upstream, "/open/x")
+	node, upstream := nodetest.Start(t, nodetest.BasicRoutes, "drain_timeout_ms: 600000")
+	release := nodetest.HoldRequest(t, node, upstream, "/open/x")
+
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
-		n.Stop()
+		node.Stop()
 	}()
-	nodetest.WaitForLog(t, n, `"message":"stopping"`)
-	if got := release().Status; got != 200 {
-		t.Errorf("status %d", got)
-	}
+	nodetest.WaitForLog(t, node, `"message":"stopping"`)
+
+	checkStatus(t, "the request in flight", release(), 200)
 	<-stopped
 }
 
 // nginx forwards requests with HTTP/1.0 by default. It would take the end of the connection for the end of the body.
 func TestStopWaitsForStreamsToHTTP10Clients(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, nodetest.StreamRoutes, "drain_timeout_ms: 600000")
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes, "drain_timeout_ms: 600000")
 	stopped := make(chan struct{})
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		nodetest.SendEvent(w, "first")
@@ -115,19 +124,22 @@ func TestStopWaitsForStreamsToHTTP10Clients(t *testing.T) {
 		}
 		nodetest.SendEvent(w, "last")
 	})
-	_, r := nodetest.Dial(t, n, "GET /open/x HTTP/1.0\r\nHost: a\r\n\r\n")
+
+	_, r := nodetest.Dial(t, node, "GET /open/x HTTP/1.0\r\nHost: a\r\n\r\n")
 	resp, err := http.ReadResponse(r, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.Stop()
+
+	node.Stop()
 	close(stopped)
+
 	if body, err := io.ReadAll(resp.Body); string(body) != "firstlast" || err != nil {
-		t.Errorf("got %q, %v", body, err)
+		t.Errorf("got %q and error %v, want both events", body, err)
 	}
 }
 
-// The collector accepts connections but never responds.
+// The collector accepts connections but never responds. The node gives up on it long before drain_timeout_ms.
 func TestStopWithHangingTraceCollector(t *testing.T) {
 	t.Parallel()
 	collector, err := net.Listen("tcp", "127.0.0.1:0")
@@ -135,20 +147,25 @@ func TestStopWithHangingTraceCollector(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer collector.Close()
-	n, _ := nodetest.Start(t, "otel: {endpoint: \""+collector.Addr().String()+"\", sample_ratio: 1}\n"+nodetest.BasicRoutes, "drain_timeout_ms: 600000")
-	n.Get("/open/x")
-	n.Stop()
-	if n.Log.Line("failed to flush traces on shutdown") == "" && n.Log.Line("trace spans dropped") == "" {
+	node, _ := nodetest.Start(t, `
+otel: {endpoint: "`+collector.Addr().String()+`", sample_ratio: 1}
+routes: [{path: "/open/*", upstream: "${UPSTREAM}"}]
+`, "drain_timeout_ms: 600000")
+	node.Get("/open/x")
+
+	node.Stop()
+
+	if node.Log.Line("failed to flush traces on shutdown") == "" && node.Log.Line("trace spans dropped") == "" {
 		t.Error("the log does not say that spans are lost")
 	}
 }
 
 func TestAdminPortListensOnlyOnLoopbackByDefault(t *testing.T) {
 	t.Parallel()
-	n := harness.Start(t, "server: {port: 0, drain_delay_ms: 0}\nadmin: {port: 0}") // the data port is public
+	node := harness.Start(t, "server: {port: 0, drain_delay_ms: 0}\nadmin: {port: 0}") // the data port is public
 
 	// This is the address of the listening socket. For all interfaces, it would be 0.0.0.0 or ::.
-	if addr, err := netip.ParseAddrPort(n.Admin); err != nil || !addr.Addr().IsLoopback() {
-		t.Errorf("the admin port listens on %s", n.Admin)
+	if addr, err := netip.ParseAddrPort(node.Admin); err != nil || !addr.Addr().IsLoopback() {
+		t.Errorf("the admin port listens on %s", node.Admin)
 	}
 }

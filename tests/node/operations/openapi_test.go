@@ -27,9 +27,10 @@ type openAPIChecker struct {
 	seen   map[string]bool // codes of error responses
 }
 
-func newOpenAPIChecker(t *testing.T, n *harness.Node) *openAPIChecker {
+// newOpenAPIChecker fetches the node's document, and fails if it is not valid OpenAPI.
+func newOpenAPIChecker(t *testing.T, node *harness.Node) *openAPIChecker {
 	t.Helper()
-	doc, err := openapi3.NewLoader().LoadFromData([]byte(n.Get("/openapi.json").Body))
+	doc, err := openapi3.NewLoader().LoadFromData([]byte(node.Get("/openapi.json").Body))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,13 +44,15 @@ func newOpenAPIChecker(t *testing.T, n *harness.Node) *openAPIChecker {
 	return &openAPIChecker{t: t, doc: doc, router: router, seen: map[string]bool{}}
 }
 
-// check compares the response to a request for a documented path.
-func (c *openAPIChecker) check(resp harness.Response, method, path string, status int) {
+// check expects the status, and compares the response with what is documented for an operation such as "GET /a".
+func (c *openAPIChecker) check(resp harness.Response, operation string, status int) {
 	c.t.Helper()
+	method, path, _ := strings.Cut(operation, " ")
 	if resp.Status != status {
 		c.t.Errorf("%s %s: status %d, want %d: %s", method, path, resp.Status, status, resp.Body)
 		return
 	}
+
 	req, err := http.NewRequestWithContext(c.t.Context(), method, path, nil)
 	if err != nil {
 		c.t.Fatal(err)
@@ -59,6 +62,7 @@ func (c *openAPIChecker) check(resp harness.Response, method, path string, statu
 		c.t.Errorf("%s %s is not documented: %v", method, path, err)
 		return
 	}
+
 	if status >= 400 && route.Operation.Responses.Status(status) == nil { // others are the upstream's
 		c.t.Errorf("%s %s: status %d is not documented", method, path, status)
 	}
@@ -74,6 +78,7 @@ func (c *openAPIChecker) checkShared(resp harness.Response, status int) {
 		c.t.Errorf("status %d %s, want %d; documented: %t", resp.Status, resp.Body, status, documented != nil)
 		return
 	}
+
 	op := openapi3.NewOperation()
 	op.Responses = openapi3.NewResponses(openapi3.WithStatus(status, documented))
 	req, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "/", nil)
@@ -91,6 +96,7 @@ func (c *openAPIChecker) checkShared(resp harness.Response, status int) {
 	})
 }
 
+// validate checks the headers and the body against the schema, and records the code of an error response.
 func (c *openAPIChecker) validate(resp harness.Response, request *openapi3filter.RequestValidationInput) {
 	c.t.Helper()
 	err := openapi3filter.ValidateResponse(c.t.Context(), &openapi3filter.ResponseValidationInput{
@@ -101,8 +107,10 @@ func (c *openAPIChecker) validate(resp harness.Response, request *openapi3filter
 		Options:                &openapi3filter.Options{IncludeResponseStatus: true},
 	})
 	if err != nil {
-		c.t.Errorf("%s %s: %d %s differs from the document: %v", request.Request.Method, request.Request.URL, resp.Status, resp.Body, err)
+		c.t.Errorf("%s %s: %d %s differs from the document: %v",
+			request.Request.Method, request.Request.URL, resp.Status, resp.Body, err)
 	}
+
 	for _, e := range problem.All() {
 		if strings.Contains(resp.Body, `"code":"`+e.Code+`"`) {
 			c.seen[e.Code] = true
@@ -122,66 +130,92 @@ routes:
   - {path: "/daily", upstream: "${UPSTREAM}", rate_limit: [{quota: 1, per: day}]}
   - {path: "/single/*", upstream: "${UPSTREAM}", rate_limit: [{concurrency: 1}]}
   - {path: "/stored", upstream: "${UPSTREAM}", cache: {}}
-  - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 3, failure_ratio: 1, open_ms: 600000}} # failure_ratio allows no trials
+  - path: /dead
+    upstream: "http://127.0.0.1:1"
+    breaker: {failures: 3, failure_ratio: 1, open_ms: 600000} # failure_ratio allows no trials
 `
 
+// The test provokes each error that it can, and validates the response against the node's own /openapi.json.
 func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, errorRoutes)
-	c := newOpenAPIChecker(t, n)
-	get := func(path string, status int, headers ...string) {
+	node, upstream := nodetest.Start(t, errorRoutes)
+	spec := newOpenAPIChecker(t, node)
+	get := func(path string, wantStatus int, headers ...string) {
 		t.Helper()
-		c.check(n.Get(path, headers...), "GET", path, status)
+		spec.check(node.Get(path, headers...), "GET "+path, wantStatus)
 	}
-	good := "Bearer " + harness.Token(t, "alice")
+	raw := func(request string) harness.Response { return harness.RequestRaw(t, node.Addr, request) }
+
+	// Malformed or ambiguous requests.
 	get("/users/%2e%2e", 400)
 	get("/open/1/ADMIN", 400)
-	c.check(harness.RequestRaw(t, n.Addr, "GET /open/1/x HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n"), "GET", "/open/1/x", 400)
-	c.check(harness.RequestRaw(t, n.Addr, "GET /open/1/x HTTP/1.1\r\nHost: a\r\nTrailer: X-A\r\n\r\n"), "GET", "/open/1/x", 400)
-	c.check(harness.Request(t, "MOVE", n.URL("/far"), "", "Destination", "/few"), "GET", "/far", 400)
+	spec.check(raw("GET /open/1/x HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n"), "GET /open/1/x", 400)
+	spec.check(raw("GET /open/1/x HTTP/1.1\r\nHost: a\r\nTrailer: X-A\r\n\r\n"), "GET /open/1/x", 400)
+	spec.check(harness.Request(t, "MOVE", node.URL("/far"), "", "Destination", "/few"), "GET /far", 400)
+	spec.checkShared(raw("GET /open/1/x HTTP/1.2\r\nHost: a\r\n\r\n"), 505)
+	spec.checkShared(raw("GET /open/1/x HTTP/2.0\r\nHost: a\r\n\r\n"), 505)
+
+	// Access control. Alice lacks the scope admin.
+	alice := "Bearer " + harness.Token(t, "alice")
 	get("/users/1", 401)
 	get("/users/1", 401, "Authorization", "Bearer x")
-	get("/users/1", 400, "Authorization", good, "Authorization", "Bearer another")
-	get("/users/1", 403, "Authorization", good)
+	get("/users/1", 400, "Authorization", alice, "Authorization", "Bearer another")
+	get("/users/1", 403, "Authorization", alice)
 	get("/far", 403)
-	c.checkShared(n.Get("/nowhere"), 404)
-	c.checkShared(harness.Request(t, "DELETE", n.URL("/open/1/x"), ""), 405)
-	c.checkShared(harness.Request(t, "DELETE", n.URL("/health"), ""), 405)
-	c.check(harness.RequestRaw(t, n.Addr, "POST /open/1/x HTTP/1.1\r\nHost: a\r\nContent-Length: 1001\r\n\r\n"+strings.Repeat("x", 1001)), "POST", "/open/1/x", 413)
-	c.check(harness.RequestRaw(t, n.Addr, "GET /open/1/x HTTP/1.1\r\nHost: a\r\nX-Big: "+strings.Repeat("x", 4096)+"\r\n\r\n"), "GET", "/open/1/x", 431)
-	c.checkShared(harness.RequestRaw(t, n.Addr, "GET /open/1/x HTTP/1.2\r\nHost: a\r\n\r\n"), 505)
-	c.checkShared(harness.RequestRaw(t, n.Addr, "GET /open/1/x HTTP/2.0\r\nHost: a\r\n\r\n"), 505)
+
+	// No such route or method.
+	spec.checkShared(node.Get("/nowhere"), 404)
+	spec.checkShared(harness.Request(t, "DELETE", node.URL("/open/1/x"), ""), 405)
+	spec.checkShared(harness.Request(t, "DELETE", node.URL("/health"), ""), 405)
+
+	// Too large a body or header.
+	body := strings.Repeat("x", 1001)
+	spec.check(raw("POST /open/1/x HTTP/1.1\r\nHost: a\r\nContent-Length: 1001\r\n\r\n"+body), "POST /open/1/x", 413)
+	value := strings.Repeat("x", 4096)
+	spec.check(raw("GET /open/1/x HTTP/1.1\r\nHost: a\r\nX-Big: "+value+"\r\n\r\n"), "GET /open/1/x", 431)
+
+	// Three failures open the breaker.
 	for range 3 {
 		get("/dead", 502)
 	}
 	get("/dead", 503)
-	n.Get("/few")
+
+	// A rate, a quota and a concurrency limit of one request each.
+	node.Get("/few")
 	get("/few", 429)
-	n.Get("/daily")
+	node.Get("/daily")
 	get("/daily", 429)
-	get("/stored", 504, "Cache-Control", "only-if-cached")
-	release := nodetest.HoldRequest(t, n, upstream, "/single/x")
+	release := nodetest.HoldRequest(t, node, upstream, "/single/x")
 	get("/single/x", 429)
 	release()
-	release = nodetest.HoldRequest(t, n, upstream, "/open/1/x")
-	nodetest.Reload(t, n, nodetest.ConfigFile(errorRoutes, "max_in_flight: 1"))
+
+	// An overloaded node.
+	release = nodetest.HoldRequest(t, node, upstream, "/open/1/x")
+	nodetest.Reload(t, node, nodetest.ConfigFile(errorRoutes, "max_in_flight: 1"))
 	get("/open/1/x", 503)
-	nodetest.Reload(t, n, nodetest.ConfigFile(errorRoutes))
+	nodetest.Reload(t, node, nodetest.ConfigFile(errorRoutes))
 	release()
+
+	// No stored response, and no response in time.
+	get("/stored", 504, "Cache-Control", "only-if-cached")
 	upstream.Fail("delay_ms=600000")
 	get("/slow", 504)
 
-	n.Token = "a-token-for-the-admin-port"
-	nodetest.Reload(t, n, strings.Replace(nodetest.ConfigFile(errorRoutes), "admin: {", "admin: {token: "+n.Token+", ", 1))
-	n.AdminRequest("POST", "/blocks", `{"address": "127.0.0.1", "for_s": 3600}`)
+	// An address that the operator has blocked.
+	node.Token = "a-token-for-the-admin-port"
+	withToken := strings.Replace(nodetest.ConfigFile(errorRoutes), "admin: {", "admin: {token: "+node.Token+", ", 1)
+	nodetest.Reload(t, node, withToken)
+	node.AdminRequest("POST", "/blocks", `{"address": "127.0.0.1", "for_s": 3600}`)
 	get("/far", 403)
 
-	for _, e := range problem.All() {
-		// These need a slow or faulty client, a key server or another service that is down, many connections,
-		// middleware or a bug.
-		others := []string{"request-timeout", "client-closed-request", "keys-unavailable", "auth-unavailable", "usage-unavailable", "quota-unavailable", "too-many-connections", "internal", "no-upstream", "encoded-body"}
-		if !c.seen[e.Code] && !slices.Contains(others, e.Code) {
-			t.Errorf("%d %s did not occur", e.Status, e.Code)
+	// The other errors need a slow or faulty client, a service that is down, many connections, middleware or a bug.
+	notProvoked := []string{
+		"request-timeout", "client-closed-request", "keys-unavailable", "auth-unavailable", "usage-unavailable",
+		"quota-unavailable", "too-many-connections", "internal", "no-upstream", "encoded-body",
+	}
+	for _, p := range problem.All() {
+		if !spec.seen[p.Code] && !slices.Contains(notProvoked, p.Code) {
+			t.Errorf("%d %s did not occur", p.Status, p.Code)
 		}
 	}
 }
@@ -189,8 +223,10 @@ func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 // All error responses are documented, even the rare ones, and nothing else is.
 func TestEveryErrorResponseIsInOpenAPI(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, errorRoutes)
-	c := newOpenAPIChecker(t, n)
+	node, _ := nodetest.Start(t, errorRoutes)
+	spec := newOpenAPIChecker(t, node)
+
+	// The body of each error matches the shared response for its status.
 	exists := map[string]bool{}
 	for _, e := range problem.All() {
 		if e == problem.ClientClosedRequest {
@@ -203,14 +239,17 @@ func TestEveryErrorResponseIsInOpenAPI(t *testing.T) {
 			"Allow":            {"GET"},
 			"Www-Authenticate": {"Bearer"},
 		}
-		c.checkShared(harness.Response{Status: e.Status, Header: header, Body: string(e.Body("id"))}, e.Status)
+		spec.checkShared(harness.Response{Status: e.Status, Header: header, Body: string(e.Body("id"))}, e.Status)
 	}
-	for name, r := range c.doc.Components.Responses {
+
+	// Each code that a shared response lists belongs to an error.
+	for name, r := range spec.doc.Components.Responses {
 		var status int
 		if _, err := fmt.Sscanf(name, "Problem%d", &status); err != nil {
 			continue
 		}
-		for _, code := range r.Value.Content["application/problem+json"].Schema.Value.AllOf[1].Value.Properties["code"].Value.Enum {
+		schema := r.Value.Content["application/problem+json"].Schema.Value
+		for _, code := range schema.AllOf[1].Value.Properties["code"].Value.Enum {
 			if !exists[fmt.Sprint(status, code)] {
 				t.Errorf("%d %s is documented, but does not exist", status, code)
 			}
@@ -220,16 +259,22 @@ func TestEveryErrorResponseIsInOpenAPI(t *testing.T) {
 
 // It is not parallel, because body decoders are global.
 func TestBuiltinEndpointsMatchOpenAPI(t *testing.T) {
-	n, _ := nodetest.Start(t, errorRoutes, nodetest.PublicMetrics)
-	c := newOpenAPIChecker(t, n)
+	node, _ := nodetest.Start(t, errorRoutes, nodetest.PublicMetrics)
+	spec := newOpenAPIChecker(t, node)
 	openapi3filter.RegisterBodyDecoder("text/html", openapi3filter.FileBodyDecoder)
 	defer openapi3filter.UnregisterBodyDecoder("text/html")
+
 	for _, path := range []string{"/health", "/ready", "/metrics", "/docs", "/openapi.json", "/few"} {
-		c.check(n.Get(path), "GET", path, 200)
+		spec.check(node.Get(path), "GET "+path, 200)
 	}
-	resp := n.Get("/few")
-	c.check(resp, "GET", "/few", 429)
-	for _, name := range []string{"Retry-After", "RateLimit", "RateLimit-Policy", "X-RateLimit-Limit", "X-RateLimit-Remaining", "X-RateLimit-Reset"} {
+
+	// The second request to /few exceeds its limit.
+	resp := node.Get("/few")
+	spec.check(resp, "GET /few", 429)
+	for _, name := range []string{
+		"Retry-After", "RateLimit", "RateLimit-Policy",
+		"X-RateLimit-Limit", "X-RateLimit-Remaining", "X-RateLimit-Reset",
+	} {
 		if resp.Header.Get(name) == "" {
 			t.Errorf("a 429 does not have %s, which is documented", name)
 		}
@@ -238,13 +283,14 @@ func TestBuiltinEndpointsMatchOpenAPI(t *testing.T) {
 
 func TestOwnUsageMatchesOpenAPI(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 plans: {default: [{name: a, key_by: user, quota: 5, per: day}, {name: b, key_by: user, quota: unlimited, per: day}]}
 routes: [{path: /usage, auth_required: true, plans: off, respond: {usage: [a, b]}}]
 `)
-	c := newOpenAPIChecker(t, n)
-	if c.doc.Paths.Find("/usage").Get.Responses.Status(200) == nil {
+	spec := newOpenAPIChecker(t, node)
+
+	if spec.doc.Paths.Find("/usage").Get.Responses.Status(200) == nil {
 		t.Fatal("the response is not documented")
 	}
-	c.check(n.Get("/usage", "Authorization", "Bearer "+harness.Token(t, "alice")), "GET", "/usage", 200)
+	spec.check(node.Get("/usage", "Authorization", "Bearer "+harness.Token(t, "alice")), "GET /usage", 200)
 }

@@ -3,6 +3,7 @@ package operations
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 
@@ -14,79 +15,117 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// The trace context of a caller.
 const (
 	callerTrace = "0af7651916cd43dd8448eb211c80319c"
 	callerSpan  = "b7ad6b7169203331"
-	callerW3C   = "00-" + callerTrace + "-" + callerSpan + "-01"
-	tracedRoute = "\nroutes: [{path: /x, upstream: \"${UPSTREAM}\"}]\n"
+	callerW3C   = "00-" + callerTrace + "-" + callerSpan + "-01" // a traceparent with the flag "sampled"
 )
 
-// The service uses the SDK with its default sampler.
+const tracedRoute = `
+routes: [{path: /x, upstream: "${UPSTREAM}"}]
+`
+
+// A service with the SDK's default sampler records a trace if the gateway has sampled it.
 func TestGatewayDecidesForServicesBehindIt(t *testing.T) {
 	t.Parallel()
-	f := func(otel string, want bool, headers ...string) {
+	const recorded, dropped = "recorded", "dropped"
+	f := func(otel, want string, headers ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(otel), func(t *testing.T) {
 			t.Helper()
-			n, service := nodetest.Start(t, "otel: {"+otel+"}"+tracedRoute)
+			node, service := nodetest.Start(t, otel+tracedRoute)
 			service.Handle(func(w http.ResponseWriter, r *http.Request) {
 				ctx := propagation.TraceContext{}.Extract(r.Context(), propagation.HeaderCarrier(r.Header))
 				_, span := sdktrace.NewTracerProvider().Tracer("service").Start(ctx, "work")
 				defer span.End()
-				fmt.Fprint(w, span.IsRecording())
+				if span.IsRecording() {
+					fmt.Fprint(w, recorded)
+				} else {
+					fmt.Fprint(w, dropped)
+				}
 			})
-			if got := n.Get("/x", headers...).Body; got != fmt.Sprint(want) {
-				t.Errorf("%s %v: the service records: %s, want %v", otel, headers, got, want)
+
+			if got := node.Get("/x", headers...).Body; got != want {
+				t.Errorf("%s %v: the service's span is %s, want %s", otel, headers, got, want)
 			}
 		})
 	}
-	const on = `endpoint: "127.0.0.1:1", `
-	f("", true)
-	f(on+"sample_ratio: 1", true)
-	f(on+"sample_ratio: 0", false)
-	f(on+"sample_ratio: 0, trusted_callers: [10.0.0.0/8]", false, "Traceparent", callerW3C)
-	f(on+"sample_ratio: 0, trusted_callers: [127.0.0.1]", true, "Traceparent", callerW3C)
-	f(on+"sample_ratio: 1, trusted_callers: [127.0.0.1]", false, "Traceparent", strings.TrimSuffix(callerW3C, "1")+"0")
+
+	f(`otel: {}`, recorded) // without tracing, the service decides for itself
+	f(`otel: {endpoint: "127.0.0.1:1", sample_ratio: 1}`, recorded)
+	f(`otel: {endpoint: "127.0.0.1:1", sample_ratio: 0}`, dropped)
+
+	// Only a trusted caller overrides the ratio, in either direction.
+	const unsampled = "00-" + callerTrace + "-" + callerSpan + "-00"
+	f(`otel: {endpoint: "127.0.0.1:1", sample_ratio: 0, trusted_callers: [10.0.0.0/8]}`, dropped,
+		"Traceparent", callerW3C)
+	f(`otel: {endpoint: "127.0.0.1:1", sample_ratio: 0, trusted_callers: [127.0.0.1]}`, recorded,
+		"Traceparent", callerW3C)
+	f(`otel: {endpoint: "127.0.0.1:1", sample_ratio: 1, trusted_callers: [127.0.0.1]}`, dropped,
+		"Traceparent", unsampled)
 }
 
-func TestPropagators(t *testing.T) {
+// OTEL_PROPAGATORS selects the formats in which the trace context reaches the upstream. Baggage always passes.
+func TestPropagatorsSelectTheTraceHeaders(t *testing.T) {
 	t.Parallel()
+	// The ratio is empty, as in the included config.yaml.
+	config := nodetest.ConfigFile(`
+otel:
+  endpoint: 127.0.0.1:1
+  sample_ratio: ${OTEL_SAMPLE_RATIO:-}
+` + tracedRoute)
 	forward := func(t *testing.T, propagators string, headers ...string) http.Header {
 		t.Helper()
-		// The ratio is empty, as in the included config.yaml.
-		config := nodetest.ConfigFile("otel:\n  endpoint: 127.0.0.1:1\n  sample_ratio: ${OTEL_SAMPLE_RATIO:-}" + tracedRoute)
-		n := harness.StartProcess(t, config, "UPSTREAM="+harness.StartUpstream(t).URL,
+		node := harness.StartProcess(t, config, "UPSTREAM="+harness.StartUpstream(t).URL,
 			"OTEL_PROPAGATORS="+propagators, "OTEL_TRACES_SAMPLER=always_on")
-		got := http.Header(nodetest.Received(t, n.Get("/x", append(headers, "Baggage", "a=b")...)).Headers)
-		if got.Get("Baggage") != "a=b" {
-			t.Errorf("%s: the baggage is missing in %v", propagators, got)
-		}
-		return got
+		return nodetest.Received(t, node.Get("/x", append(headers, "Baggage", "a=b")...)).Headers
 	}
+	check := func(t *testing.T, received, want http.Header) {
+		t.Helper()
+		want["Baggage"] = []string{"a=b"}
+		for name, values := range want {
+			if got := received.Values(name); !slices.Equal(got, values) {
+				t.Errorf("the upstream received %s: %q, want %q", name, got, values)
+			}
+		}
+	}
+
 	t.Run("b3", func(t *testing.T) {
-		h := forward(t, "tracecontext,baggage,b3", "X-B3-TraceId", callerTrace, "X-B3-SpanId", callerSpan, "X-B3-Flags", "1")
-		if ids := strings.TrimSuffix(h.Get("B3"), "-1"); !strings.HasPrefix(ids, callerTrace) || strings.Contains(ids, callerSpan) ||
-			h.Get("Traceparent") != "00-"+ids+"-01" || h["X-B3-Flags"] != nil || h["X-B3-Spanid"] != nil {
-			t.Errorf("got %v, want the caller's trace and the gateway's span in b3 and traceparent only", h)
+		received := forward(t, "tracecontext,baggage,b3",
+			"X-B3-TraceId", callerTrace, "X-B3-SpanId", callerSpan, "X-B3-Flags", "1")
+
+		ids := strings.TrimSuffix(received.Get("B3"), "-1") // of the trace and the span
+		if !strings.HasPrefix(ids, callerTrace) || strings.Contains(ids, callerSpan) {
+			t.Errorf("got B3: %s, want the caller's trace and the gateway's span", ids)
 		}
+		check(t, received, http.Header{"Traceparent": {"00-" + ids + "-01"}, "X-B3-Flags": nil, "X-B3-SpanId": nil})
 	})
+
 	t.Run("b3multi", func(t *testing.T) {
-		h := forward(t, "b3multi", "B3", callerTrace+"-"+callerSpan+"-1")
-		if h.Get("X-B3-Traceid") != callerTrace || h.Get("X-B3-Sampled") != "1" || h["B3"] != nil || h["Traceparent"] != nil {
-			t.Errorf("got %v, want the caller's trace in X-B3-* only", h)
-		}
+		received := forward(t, "b3multi", "B3", callerTrace+"-"+callerSpan+"-1")
+
+		check(t, received, http.Header{
+			"X-B3-TraceId": {callerTrace},
+			"X-B3-Sampled": {"1"},
+			"B3":           nil,
+			"Traceparent":  nil,
+		})
 	})
+
 	t.Run("none", func(t *testing.T) {
-		if h := forward(t, "none", "Traceparent", callerW3C); h.Get("Traceparent") != callerW3C {
-			t.Errorf("got %v, want the caller's traceparent", h)
-		}
+		received := forward(t, "none", "Traceparent", callerW3C)
+
+		check(t, received, http.Header{"Traceparent": {callerW3C}})
 	})
 }
 
 func TestMetricsAreCompressed(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, tracedRoute, nodetest.PublicMetrics)
-	resp := n.Get("/metrics", "Accept-Encoding", "gzip")
+	node, _ := nodetest.Start(t, tracedRoute, nodetest.PublicMetrics)
+
+	resp := node.Get("/metrics", "Accept-Encoding", "gzip")
+
 	if resp.Header.Get("Content-Encoding") != "gzip" || !strings.HasPrefix(resp.Body, "\x1f\x8b") {
 		t.Errorf("got %v, want gzip", resp.Header)
 	}

@@ -1,8 +1,8 @@
 package operations
 
 import (
-	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"regexp"
 	"slices"
@@ -25,220 +25,280 @@ import (
 const planted = "PLANTED"
 
 const (
-	toUpstream = `upstream: "${UPSTREAM}", `
-	toHTTP2    = `upstream: "${HTTP2_UPSTREAM}", `
-	needsLogin = toUpstream + `auth_required: true, `
-	jwtSection = "jwt: {secret: " + harness.Secret + ", "
-	hidden     = `hidden:[0-9a-f]{1,8}`
+	hidden           = `hidden:[0-9a-f]{1,8}` // matches the fingerprint that the log has instead of a secret
+	loadBalancerHint = "if the client is a load balancer, add it to server.trusted_proxies"
 )
+
+// claims are the claims of a token, besides those that make it valid.
+type claims = map[string]any
 
 // refusalCase provokes one refusal on a node of its own.
 type refusalCase struct {
-	name     string
-	problem  *problem.Problem // nil: the response is not a problem document
-	server   string           // keys of the section server
-	sections string           // further sections
-	route    string           // keys of routes[1], which has the path /x
-	provoke  func(*refusalTest)
-	want     string // part of the field error
-	limit    string // regular expression for limit_name and limit_key with a space between them; empty: no limit has refused
+	name         string
+	server       string // keys of the section server
+	sections     string // further sections
+	route        string // routes[1]; routes[0] answers GET for all other paths
+	provoke      func(*refusalTest)
+	freezesClock bool // so that a limit per second does not refill
+	stopsNode    bool // so its admin port cannot be asked
+
+	wantProblem   *problem.Problem // nil: the response is not a problem document
+	wantError     string           // part of the field error in the access log
+	wantLimitName string           // regular expression; empty: no limit has refused
+	wantLimitKey  string           // regular expression
+	wantNoSetting bool             // GET /refusals names no setting, because none is to blame
 }
 
 // refusalTest is the node of a case.
 type refusalTest struct {
 	*testing.T
 
-	n        *harness.Node
+	node     *harness.Node
 	upstream *harness.Upstream
 }
 
-// gets returns a function that sends a number of requests.
-func gets(count int, headers ...string) func(*refusalTest) {
+// sendGets sends that many requests to /x.
+func sendGets(count int, headers ...string) func(*refusalTest) {
 	return func(r *refusalTest) {
 		for range count {
-			r.n.Get("/x", headers...)
+			r.node.Get("/x", headers...)
 		}
 	}
 }
 
-// getsAs is like gets with a token of alice that has these claims too.
-func getsAs(count int, claims map[string]any) func(*refusalTest) {
-	return signedGets(count, "HS256", harness.Secret, claims)
-}
-
-func signedGets(count int, algorithm, secret string, claims map[string]any) func(*refusalTest) {
+// sendGetsAsAlice is like sendGets, with a correctly signed token of alice that has these claims too.
+func sendGetsAsAlice(count int, more claims) func(*refusalTest) {
 	return func(r *refusalTest) {
-		all := map[string]any{"iss": "api-gateway", "sub": "alice", "exp": time.Now().Add(24 * time.Hour).Unix()}
-		for name, value := range claims {
-			all[name] = value
-		}
-		gets(count, "Authorization", "Bearer "+harness.SignToken(r, algorithm, secret, all))(r)
+		all := claims{"sub": "alice"}
+		maps.Copy(all, more)
+		sendGets(count, "Authorization", nodetest.TokenWith(r.T, all))(r)
 	}
 }
 
-// beside provokes the refusal while another request is in progress.
-func beside(provoke func(*refusalTest), headers ...string) func(*refusalTest) {
+// sendGetsWithToken is like sendGets, with a token of alice that is signed in this way.
+func sendGetsWithToken(count int, algorithm, secret string) func(*refusalTest) {
 	return func(r *refusalTest) {
-		defer nodetest.HoldRequest(r.T, r.n, r.upstream, "/x", headers...)()
+		alice := claims{"iss": "api-gateway", "sub": "alice", "exp": time.Now().Add(24 * time.Hour).Unix()}
+		sendGets(count, "Authorization", "Bearer "+harness.SignToken(r, algorithm, secret, alice))(r)
+	}
+}
+
+// duringAnotherRequest provokes the refusal while another request is in progress.
+func duringAnotherRequest(provoke func(*refusalTest), headers ...string) func(*refusalTest) {
+	return func(r *refusalTest) {
+		defer nodetest.HoldRequest(r.T, r.node, r.upstream, "/x", headers...)()
 		provoke(r)
 	}
 }
 
-// raw sends the rest of a request after its method, its path and its host.
-func raw(method, rest string) func(*refusalTest) {
-	return func(r *refusalTest) { nodetest.Dial(r, r.n, method+" /x HTTP/1.1\r\nHost: a\r\n"+rest) }
+// sendRaw sends the text of a request, and does not wait for the response.
+func sendRaw(request string) func(*refusalTest) {
+	return func(r *refusalTest) { nodetest.Dial(r, r.node, request) }
 }
 
-func hanging(provoke func(*refusalTest)) func(*refusalTest) {
+// withHangingUpstream provokes the refusal while the upstream never responds.
+func withHangingUpstream(provoke func(*refusalTest)) func(*refusalTest) {
 	return func(r *refusalTest) {
 		r.upstream.Handle(func(_ http.ResponseWriter, req *http.Request) { <-req.Context().Done() })
 		provoke(r)
 	}
 }
 
-func calls(count int, message string, headers ...string) func(*refusalTest) {
+// sendGRPCCalls calls /x that many times with one message.
+func sendGRPCCalls(count int, message string, headers ...string) func(*refusalTest) {
 	return func(r *refusalTest) {
 		for range count {
-			nodetest.CallGRPC(r.T, r.n, "/x", message, headers...)
+			nodetest.CallGRPC(r.T, r.node, "/x", message, headers...)
 		}
 	}
 }
 
+// limitCases are the refusals by rates, quotas and concurrency limits.
 func limitCases() []refusalCase {
 	return []refusalCase{
 		{
-			name:     "one of three limits",
-			problem:  problem.RateLimited,
-			sections: "global_rate_limit: {rps: 1000}\nplans: {default: [{quota: 9, per: day}]}",
-			route:    needsLogin + "rate_limit: [{key_by: ip, rps: 100}, {key_by: user, rate: 1, per: day, burst: 2}]",
-			provoke:  getsAs(3, nil),
-			want:     "rate-limited: routes[1].rate_limit[1] is {key_by: user, rate: 1, per: day, burst: 2}",
-			limit:    "user-day alice",
+			name: "one of three limits",
+			sections: `
+global_rate_limit: {rps: 1000}
+plans: {default: [{quota: 9, per: day}]}`,
+			route: `
+    path: /x
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit: [{key_by: ip, rps: 100}, {key_by: user, rate: 1, per: day, burst: 2}]`,
+			provoke: sendGetsAsAlice(3, claims{}),
+
+			wantProblem:   problem.RateLimited,
+			wantError:     "rate-limited: routes[1].rate_limit[1] is {key_by: user, rate: 1, per: day, burst: 2}",
+			wantLimitName: "user-day",
+			wantLimitKey:  "alice",
 		},
 		{
 			name:     "global limit",
-			problem:  problem.RateLimited,
 			sections: "global_rate_limit: {rate: 1, per: day}",
-			route:    toUpstream,
-			provoke:  gets(2),
-			want:     "global_rate_limit is {key_by: global, rate: 1, per: day}",
-			limit:    "global-day ",
+			route:    `{path: /x, upstream: "${UPSTREAM}"}`,
+			provoke:  sendGets(2),
+
+			wantProblem:   problem.RateLimited,
+			wantError:     "global_rate_limit is {key_by: global, rate: 1, per: day}",
+			wantLimitName: "global-day",
 		},
 		{
 			name:     "quota of a plan",
-			problem:  problem.QuotaExceeded,
 			sections: "plans: {default: [{quota: 9, per: day}], pro: [{quota: 1, per: day, name: daily}]}",
-			route:    needsLogin,
-			provoke:  getsAs(2, map[string]any{"plan": "pro"}),
-			want:     "plans.pro is {key_by: user, quota: 1, per: day}",
-			limit:    "daily alice",
+			route:    `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
+			provoke:  sendGetsAsAlice(2, claims{"plan": "pro"}),
+
+			wantProblem:   problem.QuotaExceeded,
+			wantError:     "plans.pro is {key_by: user, quota: 1, per: day}",
+			wantLimitName: "daily",
+			wantLimitKey:  "alice",
 		},
 		{
-			name:    "number of a claim",
-			problem: problem.RateLimited,
-			route:   needsLogin + `rate_limit: {key_by: "claim:team", rate: 9, per: day, number_from: "claim:n"}`,
-			provoke: getsAs(2, map[string]any{"team": "red", "n": 1}),
-			want:    "number_from: claim:n}: the claim of the caller is 1",
-			limit:   "claim-day red",
+			name: "number of a claim",
+			route: `
+    path: /x
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit: {key_by: "claim:team", rate: 9, per: day, number_from: "claim:n"}`,
+			provoke: sendGetsAsAlice(2, claims{"team": "red", "n": 1}),
+
+			wantProblem:   problem.RateLimited,
+			wantError:     "number_from: claim:n}: the claim of the caller is 1",
+			wantLimitName: "claim-day",
+			wantLimitKey:  "red",
 		},
 		{
-			name:    "API key as key",
-			problem: problem.RateLimited,
-			route:   toUpstream + `rate_limit: {key_by: "header:X-API-Key", rate: 1, per: day}`,
-			provoke: gets(2, "X-API-Key", planted+","+planted),
-			want:    "{key_by: header:X-API-Key, rate: 1, per: day}",
-			limit:   "header-day " + hidden,
+			name: "API key as key",
+			route: `
+    path: /x
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: "header:X-API-Key", rate: 1, per: day}`,
+			provoke: sendGets(2, "X-API-Key", planted+","+planted),
+
+			wantProblem:   problem.RateLimited,
+			wantError:     "{key_by: header:X-API-Key, rate: 1, per: day}",
+			wantLimitName: "header-day",
+			wantLimitKey:  hidden,
 		},
 		{
-			name:    "cookie as a part of the key",
-			problem: problem.RateLimited,
-			route:   toUpstream + `rate_limit: {key_by: ["header:X-Missing", "header:Cookie", ip], rate: 1, per: day}`,
-			provoke: gets(2, "Cookie", "a="+planted+","+planted),
-			want:    "{key_by: [header:X-Missing, header:Cookie, ip], rate",
-			limit:   "header-day 127.0.0.1," + hidden + ",127.0.0.1",
+			name: "cookie as a part of the key",
+			route: `
+    path: /x
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: ["header:X-Missing", "header:Cookie", ip], rate: 1, per: day}`,
+			provoke: sendGets(2, "Cookie", "a="+planted+","+planted),
+
+			wantProblem:   problem.RateLimited,
+			wantError:     "{key_by: [header:X-Missing, header:Cookie, ip], rate",
+			wantLimitName: "header-day",
+			wantLimitKey:  "127.0.0.1," + hidden + ",127.0.0.1",
 		},
 		{
 			name:     "quota without Redis",
-			problem:  problem.QuotaUnavailable,
 			sections: `redis: {addrs: ["127.0.0.1:1"]}`,
-			route:    toUpstream + "rate_limit: {quota: 40, per: month}",
-			provoke:  gets(3),
-			want:     "the caller has used what this node may admit without it; routes[1].rate_limit is",
-			limit:    "ip-.* 127.0.0.1",
+			route:    `{path: /x, upstream: "${UPSTREAM}", rate_limit: {quota: 40, per: month}}`,
+			provoke:  sendGets(3),
+
+			wantProblem:   problem.QuotaUnavailable,
+			wantError:     "the caller has used what this node may admit without it; routes[1].rate_limit is",
+			wantLimitName: "ip-.*",
+			wantLimitKey:  "127.0.0.1",
 		},
 		{
 			name:     "without Redis",
-			problem:  problem.RateLimited,
 			sections: `redis: {addrs: ["127.0.0.1:1"]}`,
-			route:    toUpstream + "rate_limit: {rps: 9, on_redis_down: closed}",
-			provoke:  gets(1),
-			want:     "routes[1].rate_limit.on_redis_down is closed",
-			limit:    "ip 127.0.0.1",
+			route:    `{path: /x, upstream: "${UPSTREAM}", rate_limit: {rps: 9, on_redis_down: closed}}`,
+			provoke:  sendGets(1),
+
+			wantProblem:   problem.RateLimited,
+			wantError:     "routes[1].rate_limit.on_redis_down is closed",
+			wantLimitName: "ip",
+			wantLimitKey:  "127.0.0.1",
 		},
 		{
 			name:    "concurrency",
-			problem: problem.ConcurrencyExceeded,
-			route:   toUpstream + "rate_limit: {concurrency: 1}",
-			provoke: beside(gets(1)),
-			want:    "routes[1].rate_limit is {key_by: ip, concurrency: 1}",
-			limit:   "ip-concurrency 127.0.0.1",
+			route:   `{path: /x, upstream: "${UPSTREAM}", rate_limit: {concurrency: 1}}`,
+			provoke: duringAnotherRequest(sendGets(1)),
+
+			wantProblem:   problem.ConcurrencyExceeded,
+			wantError:     "routes[1].rate_limit is {key_by: ip, concurrency: 1}",
+			wantLimitName: "ip-concurrency",
+			wantLimitKey:  "127.0.0.1",
 		},
 		{
-			name:    "queue for permits",
-			problem: problem.ConcurrencyExceeded,
-			route:   toUpstream + "rate_limit: [{rps: 9}, {key_by: global, concurrency: 1, wait_ms: 50}]",
-			provoke: beside(gets(1)),
-			want:    "routes[1].rate_limit[1] is {key_by: global, concurrency: 1, wait_ms: 50}",
-			limit:   "global-concurrency ",
+			name: "queue for permits",
+			route: `
+    path: /x
+    upstream: "${UPSTREAM}"
+    rate_limit: [{rps: 9}, {key_by: global, concurrency: 1, wait_ms: 50}]`,
+			provoke: duringAnotherRequest(sendGets(1)),
+
+			wantProblem:   problem.ConcurrencyExceeded,
+			wantError:     "routes[1].rate_limit[1] is {key_by: global, concurrency: 1, wait_ms: 50}",
+			wantLimitName: "global-concurrency",
 		},
 		{
 			name:    "wait is too long",
-			problem: problem.RateLimited,
-			route:   toUpstream + "rate_limit: {rate: 1, per: day, wait_ms: 50}",
-			provoke: gets(2),
-			want:    "{key_by: ip, rate: 1, per: day, wait_ms: 50}",
-			limit:   "ip-day 127.0.0.1",
+			route:   `{path: /x, upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, wait_ms: 50}}`,
+			provoke: sendGets(2),
+
+			wantProblem:   problem.RateLimited,
+			wantError:     "{key_by: ip, rate: 1, per: day, wait_ms: 50}",
+			wantLimitName: "ip-day",
+			wantLimitKey:  "127.0.0.1",
 		},
 		{
-			name:    "too many wait",
-			problem: problem.Overloaded,
-			server:  "max_in_flight: 2, max_in_flight_per_client: 2",
-			route:   toUpstream + "rate_limit: {rate: 400, per: day, burst: 1, wait_ms: 600000}",
+			name:   "too many wait",
+			server: "max_in_flight: 2, max_in_flight_per_client: 2",
+			route: `
+    path: /x
+    upstream: "${UPSTREAM}"
+    rate_limit: {rate: 400, per: day, burst: 1, wait_ms: 600000}`,
 			provoke: func(r *refusalTest) {
-				gets(1)(r)
-				raw("GET", "Connection: close\r\n\r\n")(r)
-				testutil.Eventually(r, "a request waits", nodetest.IsWaiting(r.n, 1))
-				gets(1)(r)
+				sendGets(1)(r)
+				sendRaw("GET /x HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")(r)
+				testutil.Eventually(r, "a request waits", nodetest.IsWaiting(r.node, 1))
+				sendGets(1)(r)
 			},
-			want: "1 can wait, because server.max_in_flight is 2",
+
+			wantProblem: problem.Overloaded,
+			wantError:   "1 can wait, because server.max_in_flight is 2",
 		},
 		{
-			name:    "node stops",
-			problem: problem.Overloaded,
-			server:  "drain_timeout_ms: 300000",
-			route:   toUpstream + "rate_limit: {rate: 200, per: day, burst: 1, wait_ms: 600000}",
+			name:   "node stops",
+			server: "drain_timeout_ms: 300000",
+			route: `
+    path: /x
+    upstream: "${UPSTREAM}"
+    rate_limit: {rate: 200, per: day, burst: 1, wait_ms: 600000}`,
 			provoke: func(r *refusalTest) {
-				gets(1)(r)
-				raw("GET", "Connection: close\r\n\r\n")(r)
-				testutil.Eventually(r, "a request waits", nodetest.IsWaiting(r.n, 1))
-				r.n.Stop()
+				sendGets(1)(r)
+				sendRaw("GET /x HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")(r)
+				testutil.Eventually(r, "a request waits", nodetest.IsWaiting(r.node, 1))
+				r.node.Stop()
 			},
-			want: "server.drain_timeout_ms is 300000",
+			stopsNode: true,
+
+			wantProblem: problem.Overloaded,
+			wantError:   "server.drain_timeout_ms is 300000",
 		},
 		{
 			name:    "gRPC",
-			problem: problem.RateLimited,
-			route:   toHTTP2 + "rate_limit: {rate: 1, per: day}",
-			provoke: calls(2, ""),
-			want:    "routes[1].rate_limit is {key_by: ip, rate: 1, per: day}",
-			limit:   "ip-day 127.0.0.1",
+			route:   `{path: /x, upstream: "${HTTP2_UPSTREAM}", rate_limit: {rate: 1, per: day}}`,
+			provoke: sendGRPCCalls(2, ""),
+
+			wantProblem:   problem.RateLimited,
+			wantError:     "routes[1].rate_limit is {key_by: ip, rate: 1, per: day}",
+			wantLimitName: "ip-day",
+			wantLimitKey:  "127.0.0.1",
 		},
 	}
 }
 
+// loginCases are the refusals by authentication and access rules.
 func loginCases() []refusalCase {
-	const service = `forward_auth: {url: "${UPSTREAM}/check?key=` + planted + `", timeout_ms: 60000}`
-	denied := func(provoke func(*refusalTest)) func(*refusalTest) {
+	withDenyingService := func(provoke func(*refusalTest)) func(*refusalTest) {
 		return func(r *refusalTest) {
 			r.upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
 			provoke(r)
@@ -246,333 +306,433 @@ func loginCases() []refusalCase {
 	}
 	return []refusalCase{
 		{
-			name:    "failed logins",
-			problem: problem.RateLimited,
-			route:   needsLogin,
-			provoke: gets(21),
-			want:    "too many failed logins; a route without an ip limit allows 20 per second",
-			limit:   "failed_auth 127.0.0.1",
+			name:         "failed logins",
+			route:        `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
+			provoke:      sendGets(21),
+			freezesClock: true,
+
+			wantProblem:   problem.RateLimited,
+			wantError:     "too many failed logins; a route without an ip limit allows 20 per second",
+			wantLimitName: "failed_auth",
+			wantLimitKey:  "127.0.0.1",
 		},
 		{
 			name:    "failed logins with an ip limit",
-			problem: problem.RateLimited,
-			route:   needsLogin + "rate_limit: {rate: 1, per: day}",
-			provoke: gets(2),
-			want:    "too many failed logins; routes[1].rate_limit is {key_by: ip, rate: 1, per: day}",
-			limit:   "ip-day 127.0.0.1",
+			route:   `{path: /x, upstream: "${UPSTREAM}", auth_required: true, rate_limit: {rate: 1, per: day}}`,
+			provoke: sendGets(2),
+
+			wantProblem:   problem.RateLimited,
+			wantError:     "too many failed logins; routes[1].rate_limit is {key_by: ip, rate: 1, per: day}",
+			wantLimitName: "ip-day",
+			wantLimitKey:  "127.0.0.1",
 		},
 		{
-			name:    "no credentials are verified",
-			problem: problem.RateLimited,
-			route:   needsLogin,
-			provoke: signedGets(121, "HS256", planted, nil),
-			want:    "100 wrong credentials within 1s",
-			limit:   "failed_auth 127.0.0.1",
+			name:         "no credentials are verified",
+			route:        `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
+			provoke:      sendGetsWithToken(121, "HS256", planted), // 20 failed logins, and then 100 more and one
+			freezesClock: true,
+
+			wantProblem:   problem.RateLimited,
+			wantError:     "100 wrong credentials within 1s",
+			wantLimitName: "failed_auth",
+			wantLimitKey:  "127.0.0.1",
 		},
 		{
-			name:    "lockout",
-			problem: problem.RateLimited,
-			route:   needsLogin + `rate_limit: {key_by: "header:Authorization", rate: 2, per: day, cost_from: "status:401", block_s: 900}`,
-			provoke: gets(3, "Authorization", "Bearer "+planted),
-			want:    "cost_from: status:401, block_s: 900}",
-			limit:   "header-day " + hidden,
+			name: "lockout",
+			route: `
+    path: /x
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit: {key_by: "header:Authorization", rate: 2, per: day, cost_from: "status:401", block_s: 900}`,
+			provoke: sendGets(3, "Authorization", "Bearer "+planted),
+
+			wantProblem:   problem.RateLimited,
+			wantError:     "cost_from: status:401, block_s: 900}",
+			wantLimitName: "header-day",
+			wantLimitKey:  hidden,
 		},
 		{
 			name:    "destination",
-			problem: problem.BadDestination,
-			route:   `upstream: "${UPSTREAM}"`,
-			want:    "a path of routes[1]",
-			provoke: func(r *refusalTest) { harness.Request(r, "MOVE", r.n.URL("/x"), "", "Destination", "/other") },
+			route:   `{path: /x, upstream: "${UPSTREAM}"}`,
+			provoke: func(r *refusalTest) { harness.Request(r, "MOVE", r.node.URL("/x"), "", "Destination", "/other") },
+
+			wantProblem: problem.BadDestination,
+			wantError:   "a path of routes[1]",
 		},
 		{
-			name:    "encoded body",
-			problem: problem.EncodedBody,
-			route:   "respond: {}, middleware: [reads]",
-			want:    "a middleware reads the body",
-			provoke: func(r *refusalTest) { harness.Request(r, "POST", r.n.URL("/x"), "body", "Content-Encoding", "gzip") },
+			name:  "encoded body",
+			route: `{path: /x, respond: {}, middleware: [reads]}`,
+			provoke: func(r *refusalTest) {
+				harness.Request(r, "POST", r.node.URL("/x"), "body", "Content-Encoding", "gzip")
+			},
+
+			wantProblem:   problem.EncodedBody,
+			wantError:     "a middleware reads the body",
+			wantNoSetting: true,
 		},
 		{
 			name:    "no token",
-			problem: problem.TokenMissing,
-			route:   needsLogin,
-			provoke: gets(1),
-			want:    "routes[1].auth_required is true",
+			route:   `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
+			provoke: sendGets(1),
+
+			wantProblem: problem.TokenMissing,
+			wantError:   "routes[1].auth_required is true",
 		},
 		{
 			name:    "secret",
-			problem: problem.TokenInvalid,
-			route:   needsLogin,
-			provoke: signedGets(1, "HS256", planted, nil),
-			want:    "jwt.secret has 1 key",
+			route:   `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
+			provoke: sendGetsWithToken(1, "HS256", planted),
+
+			wantProblem: problem.TokenInvalid,
+			wantError:   "jwt.secret has 1 key",
 		},
 		{
 			name:    "algorithm",
-			problem: problem.TokenInvalid,
-			route:   needsLogin,
-			provoke: signedGets(1, "none", "", nil),
-			want:    "jwt.algorithms is [HS256]",
+			route:   `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
+			provoke: sendGetsWithToken(1, "none", ""),
+
+			wantProblem: problem.TokenInvalid,
+			wantError:   "jwt.algorithms is [HS256]",
 		},
 		{
 			name:    "issuer",
-			problem: problem.TokenInvalid,
-			route:   needsLogin,
-			provoke: getsAs(1, map[string]any{"iss": "x"}),
-			want:    "jwt.issuer is api-gateway",
+			route:   `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
+			provoke: sendGetsAsAlice(1, claims{"iss": "x"}),
+
+			wantProblem: problem.TokenInvalid,
+			wantError:   "jwt.issuer is api-gateway",
 		},
 		{
 			name:     "audience",
-			problem:  problem.TokenInvalid,
-			sections: jwtSection + "audience: shop}",
-			route:    needsLogin,
-			provoke:  getsAs(1, nil),
-			want:     "jwt.audience is shop",
+			sections: `jwt: {secret: ` + harness.Secret + `, audience: shop}`,
+			route:    `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
+			provoke:  sendGetsAsAlice(1, claims{}),
+
+			wantProblem: problem.TokenInvalid,
+			wantError:   "jwt.audience is shop",
 		},
 		{
 			name:    "clock",
-			problem: problem.TokenInvalid,
-			route:   needsLogin,
-			provoke: getsAs(1, map[string]any{"nbf": time.Now().Add(time.Hour).Unix()}),
-			want:    "jwt.leeway_s is 30",
+			route:   `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
+			provoke: sendGetsAsAlice(1, claims{"nbf": time.Now().Add(time.Hour).Unix()}),
+
+			wantProblem: problem.TokenInvalid,
+			wantError:   "jwt.leeway_s is 30",
 		},
 		{
-			name:     "no keys",
-			problem:  problem.KeysUnavailable,
-			sections: jwtSection + `issuer: api-gateway, jwks_url: "http://127.0.0.1:1/keys?` + planted + `"}`,
-			route:    needsLogin,
-			provoke:  signedGets(1, "RS256", "", nil),
-			want:     "jwt.jwks_url is http://127.0.0.1:1/keys",
+			name: "no keys",
+			sections: `
+jwt:
+  secret: ` + harness.Secret + `
+  issuer: api-gateway
+  jwks_url: "http://127.0.0.1:1/keys?PLANTED"`,
+			route:   `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
+			provoke: sendGetsWithToken(1, "RS256", ""),
+
+			wantProblem: problem.KeysUnavailable,
+			wantError:   "jwt.jwks_url is http://127.0.0.1:1/keys",
 		},
 		{
-			name:    "requirements",
-			problem: problem.Forbidden,
-			route:   needsLogin + "require: {scope: admin, claims: {team: red}}, issuers: [api_keys]",
-			provoke: getsAs(1, nil),
-			want:    "routes[1].require.scope is admin, routes[1].require.claims.team is red, routes[1].issuers is [api_keys]",
+			name: "requirements",
+			route: `
+    path: /x
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    require: {scope: admin, claims: {team: red}}
+    issuers: [api_keys]`,
+			provoke: sendGetsAsAlice(1, claims{}),
+
+			wantProblem: problem.Forbidden,
+			wantError: "routes[1].require.scope is admin, routes[1].require.claims.team is red, " +
+				"routes[1].issuers is [api_keys]",
 		},
 		{
 			name:    "deny",
-			problem: problem.AddressDenied,
-			route:   toUpstream + "deny: [10.0.0.0/8, 127.0.0.0/8]",
-			provoke: gets(1),
-			want:    "routes[1].deny has 127.0.0.0/8",
+			route:   `{path: /x, upstream: "${UPSTREAM}", deny: [10.0.0.0/8, 127.0.0.0/8]}`,
+			provoke: sendGets(1),
+
+			wantProblem: problem.AddressDenied,
+			wantError:   "routes[1].deny has 127.0.0.0/8",
 		},
 		{
-			name:    "allow",
-			problem: problem.AddressDenied,
-			route:   toUpstream + "allow: [10.0.0.1, 10.0.0.2, 10.0.0.3, 10.0.0.4, 10.0.0.5]",
-			provoke: gets(1),
-			want:    "routes[1].allow is [10.0.0.1, 10.0.0.2, 10.0.0.3, 10.0.0.4] and 1 more",
+			name: "allow",
+			route: `
+    path: /x
+    upstream: "${UPSTREAM}"
+    allow: [10.0.0.1, 10.0.0.2, 10.0.0.3, 10.0.0.4, 10.0.0.5]`,
+			provoke: sendGets(1),
+
+			wantProblem: problem.AddressDenied,
+			wantError:   "routes[1].allow is [10.0.0.1, 10.0.0.2, 10.0.0.3, 10.0.0.4] and 1 more",
 		},
 		{
 			name:     "service denies",
-			sections: service,
-			route:    toUpstream,
-			provoke:  denied(gets(1)),
-			want:     "service: forward_auth.url is http://127.0.0.1:",
+			sections: `forward_auth: {url: "${UPSTREAM}/check?key=PLANTED", timeout_ms: 60000}`,
+			route:    `{path: /x, upstream: "${UPSTREAM}"}`,
+			provoke:  withDenyingService(sendGets(1)),
+
+			wantError: "service: forward_auth.url is http://127.0.0.1:",
 		},
 		{
-			name:    "service denies a call",
-			problem: problem.Forbidden,
-			route:   toHTTP2 + service,
-			provoke: denied(calls(1, "")),
-			want:    "routes[1].forward_auth.url is http://",
+			name: "service denies a call",
+			route: `
+    path: /x
+    upstream: "${HTTP2_UPSTREAM}"
+    forward_auth: {url: "${UPSTREAM}/check?key=PLANTED", timeout_ms: 60000}`,
+			provoke: withDenyingService(sendGRPCCalls(1, "")),
+
+			wantProblem: problem.Forbidden,
+			wantError:   "routes[1].forward_auth.url is http://",
 		},
 		{
-			name:    "service hangs",
-			problem: problem.AuthUnavailable,
-			route:   toUpstream + strings.Replace(service, "60000", "50", 1),
-			provoke: hanging(gets(1)),
-			want:    "/check, routes[1].forward_auth.timeout_ms is 50",
+			name: "service hangs",
+			route: `
+    path: /x
+    upstream: "${UPSTREAM}"
+    forward_auth: {url: "${UPSTREAM}/check?key=PLANTED", timeout_ms: 50}`,
+			provoke: withHangingUpstream(sendGets(1)),
+
+			wantProblem: problem.AuthUnavailable,
+			wantError:   "/check, routes[1].forward_auth.timeout_ms is 50",
 		},
 	}
 }
 
+// boundCases are the refusals by sizes, timeouts and the capacity of the node or an upstream.
 func boundCases() []refusalCase {
-	chunk := func(size int) string {
+	chunkedBody := func(size int) string {
 		return fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", size, strings.Repeat("a", size))
 	}
 	return []refusalCase{
 		{
 			name:    "in flight on the node",
-			problem: problem.Overloaded,
 			server:  "max_in_flight: 1",
-			route:   toUpstream,
-			provoke: beside(gets(1)),
-			want:    "server.max_in_flight is 1",
+			route:   `{path: /x, upstream: "${UPSTREAM}"}`,
+			provoke: duringAnotherRequest(sendGets(1)),
+
+			wantProblem: problem.Overloaded,
+			wantError:   "server.max_in_flight is 1",
 		},
 		{
 			name:    "in flight for the client",
-			problem: problem.TooManyConnections,
 			server:  "max_in_flight_per_client: 1",
-			route:   toUpstream,
-			provoke: beside(gets(1)),
-			want:    "server.max_in_flight_per_client is 1; if the client is a load balancer, add it to server.trusted_proxies",
+			route:   `{path: /x, upstream: "${UPSTREAM}"}`,
+			provoke: duringAnotherRequest(sendGets(1)),
+
+			wantProblem: problem.TooManyConnections,
+			wantError:   "server.max_in_flight_per_client is 1; " + loadBalancerHint,
 		},
 		{
 			name:     "body",
-			problem:  problem.BodyTooLarge,
-			sections: nodetest.BodyLimit(1000),
-			route:    toUpstream,
-			provoke:  raw("POST", "Content-Length: 100000\r\n\r\n"),
-			want:     "routes[1].max_body_bytes is 1000",
+			sections: `defaults: {max_body_bytes: 1000}`,
+			route:    `{path: /x, upstream: "${UPSTREAM}"}`,
+			provoke:  sendRaw("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n"),
+
+			wantProblem: problem.BodyTooLarge,
+			wantError:   "routes[1].max_body_bytes is 1000",
 		},
 		{
 			name:    "body in chunks",
-			problem: problem.BodyTooLarge,
-			route:   toUpstream + "max_body_bytes: 9",
-			provoke: raw("POST", chunk(10)),
-			want:    "routes[1].max_body_bytes is 9",
+			route:   `{path: /x, upstream: "${UPSTREAM}", max_body_bytes: 9}`,
+			provoke: sendRaw("POST /x HTTP/1.1\r\nHost: a\r\n" + chunkedBody(10)),
+
+			wantProblem: problem.BodyTooLarge,
+			wantError:   "routes[1].max_body_bytes is 9",
 		},
 		{
 			name:    "message",
-			problem: problem.BodyTooLarge,
-			route:   toHTTP2 + "max_body_bytes: 3",
-			provoke: calls(1, "four"),
-			want:    "routes[1].max_body_bytes is 3",
+			route:   `{path: /x, upstream: "${HTTP2_UPSTREAM}", max_body_bytes: 3}`,
+			provoke: sendGRPCCalls(1, "four"),
+
+			wantProblem: problem.BodyTooLarge,
+			wantError:   "routes[1].max_body_bytes is 3",
 		},
 		{
 			name:    "body for a middleware",
-			problem: problem.BodyTooLarge,
 			server:  "max_buffered_bytes: 1048576",
-			route:   toUpstream + "middleware: [reads], max_body_bytes: unlimited",
-			provoke: raw("POST", "Content-Length: 200000\r\n\r\nsome bytes"),
-			want:    "server.max_buffered_bytes is 1048576",
+			route:   `{path: /x, upstream: "${UPSTREAM}", middleware: [reads], max_body_bytes: unlimited}`,
+			provoke: sendRaw("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 200000\r\n\r\nsome bytes"),
+
+			wantProblem: problem.BodyTooLarge,
+			wantError:   "server.max_buffered_bytes is 1048576",
 		},
 		{
 			name:    "header",
-			problem: problem.HeadersTooLarge,
-			route:   toUpstream,
-			provoke: raw("GET", "A: "+strings.Repeat(planted, 500)),
-			want:    "server.max_header_bytes is 2048",
+			route:   `{path: /x, upstream: "${UPSTREAM}"}`,
+			provoke: sendRaw("GET /x HTTP/1.1\r\nHost: a\r\nA: " + strings.Repeat(planted, 500)),
+
+			wantProblem: problem.HeadersTooLarge,
+			wantError:   "server.max_header_bytes is 2048",
 		},
 		// TestSlowRequestsTimeOut has the cases of server.read_timeout_ms.
 		{
-			name:    "slow stream",
-			problem: problem.RequestTimeout,
-			route:   toUpstream + "max_body_bytes: 20000, stream_requests: true, idle_timeout_ms: 50, middleware: [reads]",
-			provoke: raw("POST", "Content-Length: 20000\r\n\r\nsome bytes"),
-			want:    "routes[1].idle_timeout_ms is 50",
+			name: "slow stream",
+			route: `
+    path: /x
+    upstream: "${UPSTREAM}"
+    max_body_bytes: 20000
+    stream_requests: true
+    idle_timeout_ms: 50
+    middleware: [reads]`,
+			provoke: sendRaw("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 20000\r\n\r\nsome bytes"),
+
+			wantProblem: problem.RequestTimeout,
+			wantError:   "routes[1].idle_timeout_ms is 50",
 		},
 		{
-			name:    "streams of a client",
-			problem: problem.TooManyConnections,
-			server:  "max_connections_per_client: 1",
-			route:   toUpstream,
+			name:   "streams of a client",
+			server: "max_connections_per_client: 1",
+			route:  `{path: /x, upstream: "${UPSTREAM}"}`,
 			provoke: func(r *refusalTest) {
-				nodetest.SendHTTP2(r.T, nodetest.HTTP2Client(r.T, nil), "GET", r.n.URL("/x"), nil)
+				nodetest.SendHTTP2(r.T, nodetest.HTTP2Client(r.T, nil), "GET", r.node.URL("/x"), nil)
 			},
-			want: "server.max_connections_per_client is 1; if the client is a load balancer, add it to server.trusted_proxies",
+
+			wantProblem: problem.TooManyConnections,
+			wantError:   "server.max_connections_per_client is 1; " + loadBalancerHint,
 		},
 		{
 			name:    "upstream connections of a client",
-			problem: problem.TooManyConnections,
-			route:   toUpstream + "connections: {max: 4}",
-			provoke: beside(gets(1)),
-			want:    "connections.max_per_client is 1; if the client is a load balancer, add it to server.trusted_proxies",
+			route:   `{path: /x, upstream: "${UPSTREAM}", connections: {max: 4}}`,
+			provoke: duringAnotherRequest(sendGets(1)),
+
+			wantProblem: problem.TooManyConnections,
+			wantError:   "connections.max_per_client is 1; " + loadBalancerHint,
 		},
 		{
 			name:    "upstream connections",
-			problem: problem.NoUpstream,
-			route:   toUpstream + "connections: {max: 1, max_per_client: 2, wait_ms: 5}",
-			provoke: beside(gets(1)),
-			want:    "connections.max is 1, connections.wait_ms is 5",
+			route:   `{path: /x, upstream: "${UPSTREAM}", connections: {max: 1, max_per_client: 2, wait_ms: 5}}`,
+			provoke: duringAnotherRequest(sendGets(1)),
+
+			wantProblem: problem.NoUpstream,
+			wantError:   "connections.max is 1, connections.wait_ms is 5",
 		},
 		{
-			name:    "breaker",
-			problem: problem.CircuitOpen,
-			route:   `upstream: "http://127.0.0.1:1", breaker: {failures: 2, failure_ratio: 1, open_ms: 600000}`, // no trials
-			provoke: gets(3),
-			want:    "breaker.failures is 2, breaker.open_ms is 600000",
+			name: "breaker",
+			route: `
+    path: /x
+    upstream: "http://127.0.0.1:1"
+    breaker: {failures: 2, failure_ratio: 1, open_ms: 600000}`, // no trials
+			provoke: sendGets(3),
+
+			wantProblem: problem.CircuitOpen,
+			wantError:   "breaker.failures is 2, breaker.open_ms is 600000",
 		},
 		{
 			name:    "timeout",
-			problem: problem.UpstreamTimeout,
-			route:   toUpstream + "timeout_ms: 50",
-			provoke: hanging(gets(1)),
-			want:    "timeout_ms is 50",
+			route:   `{path: /x, upstream: "${UPSTREAM}", timeout_ms: 50}`,
+			provoke: withHangingUpstream(sendGets(1)),
+
+			wantProblem: problem.UpstreamTimeout,
+			wantError:   "timeout_ms is 50",
 		},
 		{
-			name:    "timeout of a try",
-			problem: problem.UpstreamTimeout,
-			route:   toUpstream + "timeout_ms: 600000, retry: {attempts: 1, try_timeout_ms: 50}",
-			provoke: hanging(gets(1)),
-			want:    "retry.try_timeout_ms is 50",
+			name: "timeout of a try",
+			route: `
+    path: /x
+    upstream: "${UPSTREAM}"
+    timeout_ms: 600000
+    retry: {attempts: 1, try_timeout_ms: 50}`,
+			provoke: withHangingUpstream(sendGets(1)),
+
+			wantProblem: problem.UpstreamTimeout,
+			wantError:   "retry.try_timeout_ms is 50",
 		},
 		{
 			name:    "timeout of a call",
-			problem: problem.UpstreamTimeout,
-			route:   toHTTP2,
-			provoke: hanging(calls(1, "", "Grpc-Timeout", "50m")),
-			want:    "grpc-timeout of the client",
+			route:   `{path: /x, upstream: "${HTTP2_UPSTREAM}"}`,
+			provoke: withHangingUpstream(sendGRPCCalls(1, "", "Grpc-Timeout", "50m")),
+
+			wantProblem:   problem.UpstreamTimeout,
+			wantError:     "grpc-timeout of the client",
+			wantNoSetting: true,
 		},
 		{
 			name:    "timeout of a middleware",
-			problem: problem.UpstreamTimeout,
-			route:   toUpstream + "timeout_ms: 50, middleware: [hangs]",
-			provoke: gets(1),
-			want:    "timeout_ms is 50",
+			route:   `{path: /x, upstream: "${UPSTREAM}", timeout_ms: 50, middleware: [hangs]}`,
+			provoke: sendGets(1),
+
+			wantProblem: problem.UpstreamTimeout,
+			wantError:   "timeout_ms is 50",
 		},
 		{
 			name:    "ambiguous path",
-			problem: problem.AmbiguousPath,
-			route:   needsLogin,
-			provoke: func(r *refusalTest) { r.n.Get("/X") },
-			want:    "routes[0].allow_ambiguous_path is false",
+			route:   `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
+			provoke: func(r *refusalTest) { r.node.Get("/X") },
+
+			wantProblem: problem.AmbiguousPath,
+			wantError:   "routes[0].allow_ambiguous_path is false",
 		},
 		{
 			name:    "method",
-			problem: problem.MethodNotAllowed,
-			route:   toUpstream + "methods: [POST]",
-			provoke: raw("PUT", "\r\n"),
-			want:    "methods of the routes for this path: GET, HEAD, POST",
+			route:   `{path: /x, upstream: "${UPSTREAM}", methods: [POST]}`,
+			provoke: sendRaw("PUT /x HTTP/1.1\r\nHost: a\r\n\r\n"),
+
+			wantProblem:   problem.MethodNotAllowed,
+			wantError:     "methods of the routes for this path: GET, HEAD, POST",
+			wantNoSetting: true,
 		},
 		{
 			name:    "not cached",
-			problem: problem.NotCached,
-			route:   toUpstream + "cache: {}",
-			provoke: gets(1, "Cache-Control", "only-if-cached"),
-			want:    "only-if-cached",
+			route:   `{path: /x, upstream: "${UPSTREAM}", cache: {}}`,
+			provoke: sendGets(1, "Cache-Control", "only-if-cached"),
+
+			wantProblem:   problem.NotCached,
+			wantError:     "only-if-cached",
+			wantNoSetting: true,
 		},
 		{
 			name:    "two lengths",
-			problem: problem.BadRequest,
-			route:   toUpstream,
-			provoke: raw("POST", "Content-Length: 1\r\n"+chunk(1)),
-			want:    "both Content-Length and Transfer-Encoding",
+			route:   `{path: /x, upstream: "${UPSTREAM}"}`,
+			provoke: sendRaw("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n" + chunkedBody(1)),
+
+			wantProblem:   problem.BadRequest,
+			wantError:     "both Content-Length and Transfer-Encoding",
+			wantNoSetting: true,
 		},
 	}
 }
 
+// An operator must see from one log line which setting has refused a request, and no secret. Each problem that a
+// setting can cause needs a case.
 func TestAccessLogNamesTheSettingOfEachRefusal(t *testing.T) {
 	t.Parallel()
-	covered := map[*problem.Problem]bool{}
-	for _, p := range []*problem.Problem{ // no setting causes these
-		problem.BadPath, problem.Trailers, problem.AmbiguousCredentials, problem.NoRoute, problem.ClientClosedRequest, problem.Internal,
-		problem.UpstreamFailed, problem.HTTPVersion, problem.Blocked, problem.UsageUnavailable,
-	} {
-		covered[p] = true
-	}
-	for _, c := range slices.Concat(limitCases(), loginCases(), boundCases()) {
-		covered[c.problem] = true
-		t.Run(c.name, func(t *testing.T) {
+	tests := slices.Concat(limitCases(), loginCases(), boundCases())
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			c.run(t)
+			node, upstream := test.start(t)
+
+			test.provoke(&refusalTest{T: t, node: node, upstream: upstream})
+
+			test.checkLog(t, node)
+			if !test.stopsNode {
+				test.checkSetting(t, node)
+			}
 		})
 	}
+
+	withoutSetting := []*problem.Problem{
+		problem.BadPath, problem.Trailers, problem.AmbiguousCredentials, problem.NoRoute, problem.ClientClosedRequest,
+		problem.Internal, problem.UpstreamFailed, problem.HTTPVersion, problem.Blocked, problem.UsageUnavailable,
+	}
 	for _, p := range problem.All() {
-		if !covered[p] {
+		hasCase := slices.ContainsFunc(tests, func(test refusalCase) bool { return test.wantProblem == p })
+		if !hasCase && !slices.Contains(withoutSetting, p) {
 			t.Errorf("no case provokes %s", p.Code)
 		}
 	}
 }
 
-func (c refusalCase) run(t *testing.T) {
+// start runs the node of the case. Its middleware "reads" reads the body, and "hangs" waits until it is canceled.
+func (c refusalCase) start(t *testing.T) (*harness.Node, *harness.Upstream) {
 	upstream := harness.StartUpstream(t)
-	now := time.Now()
-	text := nodetest.ConfigFile(c.sections+"\nroutes: [{path: '/*', methods: [GET], respond: {body: other}}, {path: /x, "+c.route+"}]", c.server)
-	text = strings.NewReplacer("${UPSTREAM}", upstream.URL, "${HTTP2_UPSTREAM}", "h2c://"+upstream.Addr).Replace(text)
+	config := nodetest.ConfigFile(c.sections+`
+routes:
+  - {path: "/*", methods: [GET], respond: {body: other}}
+  - `+c.route, c.server)
+	urls := strings.NewReplacer("${UPSTREAM}", upstream.URL, "${HTTP2_UPSTREAM}", "h2c://"+upstream.Addr)
+
 	options := node.Options{
-		Lookup: func(string) (string, bool) { return "", false },
 		Middleware: middleware.NewSet(middleware.Handlers{
 			"reads": func(c fiber.Ctx) error { return c.Send(c.Body()) },
 			"hangs": func(c fiber.Ctx) error {
@@ -581,66 +741,81 @@ func (c refusalCase) run(t *testing.T) {
 			},
 		}),
 	}
-	if strings.HasPrefix(c.limit, "failed_auth") { // freeze the clock, so that a per-second limit does not refill
-		options.Now = func() time.Time { return now }
+	if c.freezesClock {
+		options.Now = testutil.NewClock(time.Now()).Now
 	}
-	n := harness.StartWithOptions(t, text, options)
-	c.provoke(&refusalTest{T: t, n: n, upstream: upstream})
+	return harness.StartWithOptions(t, urls.Replace(config), options), upstream
+}
+
+// checkLog waits for the refusal in the access log, and checks the limit that it names.
+func (c refusalCase) checkLog(t *testing.T, node *harness.Node) {
 	status := ""
-	if c.problem != nil {
-		status = fmt.Sprintf(`"status":%d`, c.problem.Status)
+	if c.wantProblem != nil {
+		status = fmt.Sprintf(`"status":%d`, c.wantProblem.Status)
 	}
-	_, line := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, n, `"bytes_out"`, status, c.want))
-	limit := ""
-	if name, isSet := line["limit_name"]; isSet {
-		limit = fmt.Sprint(name, " ", line["limit_key"])
+	_, line := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, node, `"bytes_out"`, status, c.wantError))
+
+	wantDenied := c.wantLimitName != ""
+	for field, want := range map[string]string{"limit_name": c.wantLimitName, "limit_key": c.wantLimitKey} {
+		got, isSet := line[field].(string)
+		if isSet != wantDenied || !regexp.MustCompile("^"+want+"$").MatchString(got) {
+			t.Errorf("%s is %q, want %q: %v", field, got, want, line)
+		}
 	}
-	if !regexp.MustCompile("^"+c.limit+"$").MatchString(limit) || (line["limit"] == "denied") != (c.limit != "") {
-		t.Errorf("the line has the limit %q, want %q: %v", limit, c.limit, line)
+	if (line["limit"] == "denied") != wantDenied {
+		t.Errorf("limit is %v, want denied: %t", line["limit"], wantDenied)
 	}
-	if secret := n.Log.Line(planted, `"bytes_out"`); secret != "" {
+	if secret := node.Log.Line(planted, `"bytes_out"`); secret != "" {
 		t.Errorf("the log contains a secret: %s", secret)
-	}
-	if c.name != "node stops" { // its admin port is closed
-		c.checkSetting(t, n)
 	}
 }
 
 // checkSetting checks that GET /refusals has the full path of the setting that the log names.
-func (c refusalCase) checkSetting(t *testing.T, n *harness.Node) {
+func (c refusalCase) checkSetting(t *testing.T, node *harness.Node) {
 	var refusals []refusal.Refusal
-	if err := json.Unmarshal([]byte(n.AdminRequest("GET", "/refusals", "").Body), &refusals); err != nil {
-		t.Fatal(err)
+	node.AdminRequest("GET", "/refusals", "").JSON(t, &refusals)
+
+	matches := func(r refusal.Refusal) bool {
+		if c.wantNoSetting {
+			return r.Setting == ""
+		}
+		return r.Setting != "" && strings.Contains(r.Cause, strings.TrimPrefix(r.Setting, "routes[1]."))
 	}
-	hasNone := slices.Contains([]string{"encoded body", "method", "not cached", "timeout of a call", "two lengths"}, c.name)
-	if !slices.ContainsFunc(refusals, func(r refusal.Refusal) bool {
-		isNamed := strings.Contains(r.Cause, strings.TrimPrefix(r.Setting, "routes[1]."))
-		return isNamed && (r.Setting == "") == hasNone
-	}) {
+	if !slices.ContainsFunc(refusals, matches) {
 		t.Errorf("got the refusals %+v, want one with the setting that its cause names", refusals)
 	}
 }
 
-// An operator can tell callers apart, but nobody can compute the fingerprint of a guessed password.
+// The log has a fingerprint instead of a header's value. An operator can tell callers apart by it, but nobody can
+// compute the fingerprint of a guessed password, because each node has its own secret.
 func TestFingerprintsOfHeaders(t *testing.T) {
 	t.Parallel()
-	const routes = `routes: [{path: /x, respond: {body: ok}, rate_limit: {key_by: "header:Authorization", rate: 1, per: day}}]`
-	one := harness.Start(t, nodetest.ConfigFile(routes))
-	other := harness.Start(t, nodetest.ConfigFile(routes))
+	config := nodetest.ConfigFile(`
+routes: [{path: /x, respond: {body: ok}, rate_limit: {key_by: "header:Authorization", rate: 1, per: day}}]
+`)
+	node := harness.Start(t, config)
+	otherNode := harness.Start(t, config)
+
+	// fingerprint exceeds the limit, and returns the key that is logged for the refusal.
 	requests := 0
-	fingerprint := func(n *harness.Node, password string) any {
+	fingerprint := func(node *harness.Node, password string) any {
 		requests++
 		id := fmt.Sprint("request-", requests)
-		n.Get("/x", "Authorization", password)
-		n.Get("/x", "Authorization", password, "X-Request-ID", id)
-		_, line := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, n, id))
+		node.Get("/x", "Authorization", nodetest.BasicAuth("ann", password))
+		node.Get("/x", "Authorization", nodetest.BasicAuth("ann", password), "X-Request-ID", id)
+		_, line := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, node, id))
 		return line["limit_key"]
 	}
-	first := fingerprint(one, nodetest.BasicAuth("ann", "right"))
-	again := fingerprint(one, nodetest.BasicAuth("ann", "right"))
-	another := fingerprint(one, nodetest.BasicAuth("ann", "wrong"))
-	elsewhere := fingerprint(other, nodetest.BasicAuth("ann", "right"))
-	if first != again || first == another || first == elsewhere {
-		t.Errorf("got %v, then %v, %v for another password, and %v on another node", first, again, another, elsewhere)
+
+	first := fingerprint(node, "right")
+
+	if got := fingerprint(node, "right"); got != first {
+		t.Errorf("the same password has the fingerprints %v and %v", first, got)
+	}
+	if got := fingerprint(node, "wrong"); got == first {
+		t.Errorf("two passwords have the same fingerprint %v", got)
+	}
+	if got := fingerprint(otherNode, "right"); got == first {
+		t.Errorf("two nodes compute the same fingerprint %v", got)
 	}
 }

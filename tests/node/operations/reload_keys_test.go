@@ -41,102 +41,166 @@ routes:
     timeout_ms: 300000
 `
 
+// Each case changes one key of basicKeys while clients send requests. None of them may fail, and the change must take
+// effect.
 func TestEachBasicKeyReloadsUnderLoad(t *testing.T) {
 	t.Parallel()
 	const users, public = "/api/users/1", "/api/public/1"
 
-	// f replaces a part of the file while clients request loadPath, and then checks the effect. The load is on the
-	// route that changes, unless the purpose of the change is to reject such requests.
-	f := func(old, next, loadPath string, check func(g *basicGateway)) {
-		t.Helper()
-		t.Run(testutil.CaseName(next), func(t *testing.T) {
+	// The load is on the route that changes, unless the purpose of the change is to reject such requests.
+	tests := []struct {
+		old, next string
+		loadPath  string
+		check     func(g *basicGateway)
+	}{
+		{
+			old: "${SECRET}", next: "new-${SECRET}", loadPath: public,
+			check: func(g *basicGateway) {
+				g.expectStatus("GET", users, 401)
+				g.logIn("new-"+harness.Secret, "api-gateway")
+				g.expectStatus("GET", users, 200)
+			},
+		},
+		{
+			old: "issuer: api-gateway", next: "issuer: other", loadPath: public,
+			check: func(g *basicGateway) {
+				g.expectStatus("GET", users, 401)
+				g.logIn(harness.Secret, "other")
+				g.expectStatus("GET", users, 200)
+			},
+		},
+		{
+			old: "${COLLECTOR}", next: "${COLLECTOR}/other", loadPath: users,
+			check: func(g *basicGateway) { g.waitForExport("/other/v1/traces") },
+		},
+		{
+			old: "service_name: api-gateway", next: "service_name: renamed", loadPath: users,
+			check: func(g *basicGateway) { g.waitForExport("renamed") },
+		},
+
+		// The global limit, and then the route's. In a policy, q is the burst, and w is burst / rps.
+		{
+			old: "rps: 50000", next: "rps: 10000", loadPath: users,
+			check: func(g *basicGateway) { g.expectPolicy("q=60000;w=6") },
+		},
+		{
+			old: "burst: 60000", next: "burst: 70000", loadPath: users,
+			check: func(g *basicGateway) { g.expectPolicy("q=70000") },
+		},
+		{
+			old: "60000, key_by: user", next: "60000, key_by: ip", loadPath: users,
+			check: func(g *basicGateway) { g.expectPolicy(`"global-ip"`) },
+		},
+		{
+			old: "rps: 10000", next: "rps: 5000", loadPath: users,
+			check: func(g *basicGateway) { g.expectPolicy("q=15000;w=3") },
+		},
+		{
+			old: "burst: 15000", next: "burst: 16000", loadPath: users,
+			check: func(g *basicGateway) { g.expectPolicy("q=16000") },
+		},
+		{
+			old: "15000, key_by: user", next: "15000, key_by: ip", loadPath: users,
+			check: func(g *basicGateway) { g.expectPolicy(`"ip"`) },
+		},
+
+		// The other keys of a route. The query makes the upstream wait, or fail that many times.
+		{
+			old: "path: /api/public/*", next: "path: /api/*", loadPath: public,
+			check: func(g *basicGateway) { g.expectStatus("GET", "/api/new", 200) },
+		},
+		{
+			old: "${UPSTREAM}", next: "${OTHER_UPSTREAM}", loadPath: users,
+			check: func(g *basicGateway) {
+				testutil.Eventually(g.t, "the other upstream gets the load", func() bool {
+					return g.otherUpstream.Count() > 0
+				})
+			},
+		},
+		{
+			old: "methods: [GET]", next: "methods: [GET, PUT]", loadPath: public,
+			check: func(g *basicGateway) { g.expectStatus("PUT", public, 200) },
+		},
+		{
+			old: "strip_prefix: /api/users", next: "strip_prefix: /api", loadPath: users,
+			check: func(g *basicGateway) {
+				if got := nodetest.Received(g.t, g.expectStatus("GET", users, 200)).Path; got != "/users/1" {
+					g.t.Errorf("the upstream got the path %s, want /users/1", got)
+				}
+			},
+		},
+		{
+			old: "auth_required: false", next: "auth_required: true", loadPath: public,
+			check: func(g *basicGateway) { checkStatus(g.t, "without a token", g.Get(public), 401) },
+		},
+		{
+			old: "timeout_ms: 300000", next: "timeout_ms: 50", loadPath: users,
+			check: func(g *basicGateway) { g.expectStatus("GET", public+"?delay_ms=20000", 504) },
+		},
+		{
+			old: "attempts: 1", next: "attempts: 2", loadPath: users,
+			check: func(g *basicGateway) { g.expectStatus("GET", users+"?fail=2", 200) },
+		},
+		{
+			old: "backoff_ms: 1", next: "backoff_ms: 600", loadPath: users,
+			check: func(g *basicGateway) {
+				// The wait is random, between zero and backoff_ms.
+				requests := 0
+				testutil.Eventually(g.t, "a retry waits much longer than before", func() bool {
+					requests++
+					start := time.Now()
+					resp := g.Get(fmt.Sprintf("/api/users/%d?fail=1", requests), "Authorization", g.authorization)
+					return resp.Status == 200 && time.Since(start) > 200*time.Millisecond
+				})
+			},
+		},
+	}
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.next), func(t *testing.T) {
 			t.Parallel()
-			g := startBasicGateway(t)
-			g.underLoad(loadPath, func() {
-				nodetest.Reload(t, g.Node, strings.Replace(basicKeys, old, next, 1))
-				check(g)
+			gateway := startBasicGateway(t)
+
+			gateway.underLoad(test.loadPath, func() {
+				nodetest.Reload(t, gateway.Node, strings.Replace(basicKeys, test.old, test.next, 1))
+				test.check(gateway)
 			})
 		})
 	}
+}
 
-	// On a busy machine, a short timeout of the server would rightly fail the load. So the key gets a long value under
-	// load, and then the short one whose effect is checked.
-	timeout := func(key string, shortMS int, check func(g *basicGateway)) {
-		t.Helper()
-		t.Run(key, func(t *testing.T) {
-			t.Parallel()
-			g := startBasicGateway(t)
-			reload := func(ms int) {
-				nodetest.Reload(t, g.Node, strings.Replace(basicKeys, key+": 600000", fmt.Sprint(key, ": ", ms), 1))
-			}
+// On a busy machine, a short timeout of the server would rightly fail the load. So the key gets another long value
+// under load, and then the short one whose effect is checked.
+func TestServerTimeoutsReloadUnderLoad(t *testing.T) {
+	t.Parallel()
+	startAndShorten := func(t *testing.T, key string, shortMS int) *harness.Node {
+		gateway := startBasicGateway(t)
+		reload := func(ms int) {
+			nodetest.Reload(t, gateway.Node, strings.Replace(basicKeys, key+": 600000", fmt.Sprint(key, ": ", ms), 1))
+		}
 
-			g.underLoad(users, func() { reload(500_000) })
-			reload(shortMS)
-			check(g)
-		})
+		gateway.underLoad("/api/users/1", func() { reload(500_000) })
+		reload(shortMS)
+		return gateway.Node
 	}
 
-	timeout("read_timeout_ms", 1000, func(g *basicGateway) {
-		_, reader := nodetest.Dial(g.t, g.Node, "GET /api/public/1 HTTP/1.1\r\n")
-		if _, err := io.ReadAll(reader); os.IsTimeout(err) {
-			g.t.Error("the node still waits for the rest of the request")
+	t.Run("a client that does not finish its request", func(t *testing.T) {
+		t.Parallel()
+		node := startAndShorten(t, "read_timeout_ms", 1000)
+
+		_, response := nodetest.Dial(t, node, "GET /api/public/1 HTTP/1.1\r\n")
+
+		if _, err := io.ReadAll(response); os.IsTimeout(err) {
+			t.Error("the node still waits for the rest of the request")
 		}
 	})
-	timeout("write_timeout_ms", 100, func(g *basicGateway) {
-		nodetest.Dial(g.t, g.Node, "GET /api/public/1?size=60000000 HTTP/1.1\r\nHost: a\r\n\r\n")
-		nodetest.WaitForLog(g.t, g.Node, "response is incomplete", "write_timeout_ms")
-	})
 
-	f("${SECRET}", "new-${SECRET}", public, func(g *basicGateway) {
-		g.expectStatus("GET", users, 401)
-		g.logIn("new-"+harness.Secret, "api-gateway")
-		g.expectStatus("GET", users, 200)
-	})
-	f("issuer: api-gateway", "issuer: other", public, func(g *basicGateway) {
-		g.expectStatus("GET", users, 401)
-		g.logIn(harness.Secret, "other")
-		g.expectStatus("GET", users, 200)
-	})
+	t.Run("a client that does not read a large response", func(t *testing.T) {
+		t.Parallel()
+		node := startAndShorten(t, "write_timeout_ms", 100)
 
-	f("${COLLECTOR}", "${COLLECTOR}/other", users, func(g *basicGateway) { g.waitForExport("/other/v1/traces") })
-	f("service_name: api-gateway", "service_name: renamed", users, func(g *basicGateway) { g.waitForExport("renamed") })
+		nodetest.Dial(t, node, "GET /api/public/1?size=60000000 HTTP/1.1\r\nHost: a\r\n\r\n")
 
-	// In a policy, q is the burst, and w is burst / rps.
-	f("rps: 50000", "rps: 10000", users, func(g *basicGateway) { g.expectPolicy("q=60000;w=6") })
-	f("burst: 60000", "burst: 70000", users, func(g *basicGateway) { g.expectPolicy("q=70000") })
-	f("60000, key_by: user", "60000, key_by: ip", users, func(g *basicGateway) { g.expectPolicy(`"global-ip"`) })
-	f("rps: 10000", "rps: 5000", users, func(g *basicGateway) { g.expectPolicy("q=15000;w=3") })
-	f("burst: 15000", "burst: 16000", users, func(g *basicGateway) { g.expectPolicy("q=16000") })
-	f("15000, key_by: user", "15000, key_by: ip", users, func(g *basicGateway) { g.expectPolicy(`"ip"`) })
-
-	f("path: /api/public/*", "path: /api/*", public, func(g *basicGateway) { g.expectStatus("GET", "/api/new", 200) })
-	f("${UPSTREAM}", "${OTHER_UPSTREAM}", users, func(g *basicGateway) {
-		testutil.Eventually(g.t, "the other upstream gets the load", func() bool { return g.otherUpstream.Count() > 0 })
-	})
-	f("methods: [GET]", "methods: [GET, PUT]", public, func(g *basicGateway) { g.expectStatus("PUT", public, 200) })
-	f("strip_prefix: /api/users", "strip_prefix: /api", users, func(g *basicGateway) {
-		if got := nodetest.Received(g.t, g.expectStatus("GET", users, 200)).Path; got != "/users/1" {
-			g.t.Errorf("the upstream got the path %s, want /users/1", got)
-		}
-	})
-	f("auth_required: false", "auth_required: true", public, func(g *basicGateway) {
-		if got := g.Get(public).Status; got != 401 {
-			g.t.Errorf("got status %d without a token, want 401", got)
-		}
-	})
-	f("timeout_ms: 300000", "timeout_ms: 50", users, func(g *basicGateway) {
-		g.expectStatus("GET", public+"?delay_ms=20000", 504)
-	})
-	f("attempts: 1", "attempts: 2", users, func(g *basicGateway) { g.expectStatus("GET", users+"?fail=2", 200) })
-	f("backoff_ms: 1", "backoff_ms: 600", users, func(g *basicGateway) {
-		// The wait is random, between zero and backoff_ms.
-		requests := 0
-		testutil.Eventually(g.t, "a retry waits much longer than before", func() bool {
-			requests++
-			start := time.Now()
-			resp := g.Get(fmt.Sprintf("/api/users/%d?fail=1", requests), "Authorization", g.authorization)
-			return resp.Status == 200 && time.Since(start) > 200*time.Millisecond
-		})
+		nodetest.WaitForLog(t, node, "response is incomplete", "write_timeout_ms")
 	})
 }
 
@@ -148,6 +212,7 @@ func TestTracingIsSwitchedByReloads(t *testing.T) {
 		return strings.Replace(basicKeys, old, section, 1)
 	}
 
+	// The log names a changed header, but not its value.
 	nodetest.Reload(t, g.Node, withOtel(`{endpoint: "${COLLECTOR}", headers: {X-Key: hunter2}}`))
 	if line := nodetest.WaitForLog(t, g.Node, "config changed", "otel.headers"); strings.Contains(line, "hunter2") {
 		t.Errorf("the log has a secret: %s", line)
@@ -158,12 +223,14 @@ func TestTracingIsSwitchedByReloads(t *testing.T) {
 		t.Errorf("the upstream got the traceparent %q although tracing is off", got)
 	}
 
+	// Tracing is on again. Then a file with another endpoint is rejected, because it also changes Redis.
 	nodetest.Reload(t, g.Node, withOtel(`{endpoint: "${COLLECTOR}", sample_ratio: 0, trusted_callers: [127.0.0.1]}`))
 	g.Replace(withOtel(`{endpoint: "${COLLECTOR}/rejected"}`) + "redis: {min_nodes: 2}")
 	if err := g.Gateway.Reload(); err == nil {
 		t.Fatal("a change of Redis was accepted")
 	}
 
+	// A trusted caller's trace goes to the endpoint that is in effect.
 	g.Get("/api/public/traced", "Traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
 	g.waitForExport("/api/public/traced")
 	g.waitForExport("url.full") // only the span of the upstream call has it
@@ -182,6 +249,7 @@ type basicGateway struct {
 	authorization string
 }
 
+// startBasicGateway runs the node with two upstreams and a trace collector, and logs a user in.
 func startBasicGateway(t *testing.T) *basicGateway {
 	t.Helper()
 	g := &basicGateway{t: t, otherUpstream: harness.StartUpstream(t)}
@@ -198,6 +266,7 @@ func startBasicGateway(t *testing.T) *basicGateway {
 	return g
 }
 
+// logIn replaces the token that further requests send.
 func (g *basicGateway) logIn(secret, issuer string) {
 	claims := map[string]any{"iss": issuer, "sub": "ann", "exp": time.Now().Add(time.Hour).Unix()}
 	g.authorization = "Bearer " + harness.SignToken(g.t, "HS256", secret, claims)
@@ -243,6 +312,7 @@ func (g *basicGateway) underLoad(path string, do func()) {
 	waitForRequests()
 }
 
+// sendExpectingOK returns an error unless the whole response arrives with status 200.
 func sendExpectingOK(client *http.Client, req *http.Request) error {
 	resp, err := client.Do(req)
 	if err != nil {
@@ -257,6 +327,7 @@ func sendExpectingOK(client *http.Client, req *http.Request) error {
 	return err
 }
 
+// expectStatus sends a request with the user's token.
 func (g *basicGateway) expectStatus(method, path string, want int) harness.Response {
 	g.t.Helper()
 	resp := harness.Request(g.t, method, g.URL(path), "", "Authorization", g.authorization)
@@ -266,6 +337,7 @@ func (g *basicGateway) expectStatus(method, path string, want int) harness.Respo
 	return resp
 }
 
+// expectPolicy checks that the RateLimit-Policy of /api/users/* contains want.
 func (g *basicGateway) expectPolicy(want string) {
 	g.t.Helper()
 	if got := g.expectStatus("GET", "/api/users/1", 200).Header.Get("RateLimit-Policy"); !strings.Contains(got, want) {
@@ -273,6 +345,7 @@ func (g *basicGateway) expectPolicy(want string) {
 	}
 }
 
+// waitForExport waits until the path or the body of a request to the collector contains part.
 func (g *basicGateway) waitForExport(part string) {
 	g.t.Helper()
 	testutil.Eventually(g.t, "the collector gets "+part, func() bool {

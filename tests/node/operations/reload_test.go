@@ -22,9 +22,10 @@ func routeAt(path string) string {
 	return nodetest.ConfigFile(`routes: [{path: "` + path + `", upstream: "${UPSTREAM}"}]`)
 }
 
-func waitForRoute(t *testing.T, n *harness.Node, path string) {
+// waitForRoute waits until the node serves the path.
+func waitForRoute(t *testing.T, node *harness.Node, path string) {
 	t.Helper()
-	testutil.Eventually(t, path+" is in effect", func() bool { return n.Get(path).Status == 200 })
+	testutil.Eventually(t, path+" is in effect", func() bool { return node.Get(path).Status == 200 })
 }
 
 // startAt starts a node with one route.
@@ -36,17 +37,19 @@ func startAt(t *testing.T, path string) (*harness.Node, *harness.Upstream) {
 
 func TestChangedFileIsReloaded(t *testing.T) {
 	t.Parallel()
-	n, _ := startAt(t, "/v1")
-	if got := n.Get("/v2").Status; got != 404 {
+	node, _ := startAt(t, "/v1")
+	if got := node.Get("/v2").Status; got != 404 {
 		t.Fatalf("/v2 has status %d before it is configured", got)
 	}
-	n.Replace(routeAt("/v2"))
-	waitForRoute(t, n, "/v2")
-	if got := n.Get("/v1").Status; got != 404 {
+
+	node.Replace(routeAt("/v2"))
+
+	waitForRoute(t, node, "/v2")
+	if got := node.Get("/v1").Status; got != 404 {
 		t.Errorf("/v1 has status %d after it was removed", got)
 	}
 	testutil.Eventually(t, "the reload is in the metrics", func() bool {
-		metrics := n.Metrics()
+		metrics := node.Metrics()
 		return metrics.Sum("gateway_config_info", `loads="2"`) == 1 &&
 			metrics.Sum("gateway_config_last_reload_success") == 1
 	})
@@ -55,26 +58,28 @@ func TestChangedFileIsReloaded(t *testing.T) {
 // Another program writes to the same directory all the time.
 func TestChangedFileIsReloadedInABusyDirectory(t *testing.T) {
 	t.Parallel()
-	n, _ := startAt(t, "/v1")
+	node, _ := startAt(t, "/v1")
+
 	var stop atomic.Bool
 	var writer sync.WaitGroup
 	writer.Go(func() {
 		for !stop.Load() {
-			_ = os.WriteFile(filepath.Join(filepath.Dir(n.File), "busy.log"), []byte("line"), 0o600)
+			_ = os.WriteFile(filepath.Join(filepath.Dir(node.File), "busy.log"), []byte("line"), 0o600)
 			time.Sleep(10 * time.Millisecond) // shorter than the pause that a reload waits for
 		}
 	})
 	defer writer.Wait()
 	defer stop.Store(true)
-	n.Replace(routeAt("/v2"))
-	waitForRoute(t, n, "/v2")
+
+	node.Replace(routeAt("/v2"))
+	waitForRoute(t, node, "/v2")
 }
 
 // replaceWithLink replaces the configuration file with a symbolic link.
-func replaceWithLink(t *testing.T, n *harness.Node, target string) {
+func replaceWithLink(t *testing.T, node *harness.Node, target string) {
 	t.Helper()
-	link := n.File + ".link"
-	if err := errors.Join(os.Symlink(target, link), os.Rename(link, n.File)); err != nil {
+	link := node.File + ".link"
+	if err := errors.Join(os.Symlink(target, link), os.Rename(link, node.File)); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -82,41 +87,54 @@ func replaceWithLink(t *testing.T, n *harness.Node, target string) {
 // Kubernetes replaces a directory behind a symbolic link.
 func TestFileBehindASymlinkIsReloaded(t *testing.T) {
 	t.Parallel()
-	n, _ := startAt(t, "/v1")
-	target := filepath.Join(filepath.Dir(n.File), "target")
+	node, _ := startAt(t, "/v1")
+	target := filepath.Join(filepath.Dir(node.File), "target")
 	write := func(path string) {
 		t.Helper()
 		if err := os.WriteFile(target, []byte(routeAt(path)), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	write("/v2")
-	replaceWithLink(t, n, target)
-	waitForRoute(t, n, "/v2")
+	replaceWithLink(t, node, target)
+	waitForRoute(t, node, "/v2")
+
+	// Now only the target changes, and not the link.
 	write("/v3")
-	waitForRoute(t, n, "/v3")
+	waitForRoute(t, node, "/v3")
 }
 
 func TestInvalidFileChangesNothing(t *testing.T) {
 	t.Parallel()
-	n, _ := startAt(t, "/v1")
+	node, _ := startAt(t, "/v1")
+
 	f := func(text, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(text), func(t *testing.T) {
 			t.Helper()
-			n.For(t).Replace(text)
-			nodetest.WaitForLog(t, n.For(t), want)
+			node.For(t).Replace(text)
+
+			nodetest.WaitForLog(t, node.For(t), want)
 			testutil.Eventually(t, "the failure is in the metrics", func() bool {
-				metrics := n.For(t).Metrics()
-				return metrics.Has("gateway_config_last_reload_success") && metrics.Sum("gateway_config_last_reload_success") == 0
+				metrics := node.For(t).Metrics()
+				const success = "gateway_config_last_reload_success"
+				return metrics.Has(success) && metrics.Sum(success) == 0
 			})
-			if n.For(t).Metrics().Sum("gateway_config_info", `loads="1"`) != 1 || n.For(t).Get("/v1").Status != 200 {
-				t.Errorf("%q changed something", text)
+			if node.For(t).Metrics().Sum("gateway_config_info", `loads="1"`) != 1 {
+				t.Error("the first configuration is no longer in effect")
 			}
+			checkStatus(t, "the old route", node.For(t).Get("/v1"), 200)
 		})
 	}
+
 	f("routes: [", "cannot parse YAML")
-	f(nodetest.ConfigFile("routes:\n  - {path: /v1, upstream: \"http://a\", rate_limit: {rps: 0}}"), "routes[0].rate_limit.rps: must be above 0, got 0; for no limit, write off instead of the section (line 5)")
+
+	// ConfigFile puts three lines in front.
+	f(nodetest.ConfigFile(`routes:
+  - {path: /v1, upstream: "http://a", rate_limit: {rps: 0}}`),
+		"routes[0].rate_limit.rps: must be above 0, got 0; for no limit, write off instead of the section (line 5)")
+
 	f("redis: {min_nodes: 2}\n"+routeAt("/v1"), "redis.min_nodes: cannot change while the process runs")
 }
 
@@ -126,23 +144,22 @@ func TestReloadKeepsRateLimits(t *testing.T) {
 routes:
   - {path: /limited, upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}}
 `
-	n, _ := nodetest.Start(t, routes)
+	node, _ := nodetest.Start(t, routes)
 	for range 2 {
-		n.Get("/limited")
+		node.Get("/limited")
 	}
-	nodetest.Reload(t, n, nodetest.ConfigFile(routes+"  - {path: /other, upstream: \"${UPSTREAM}\"}\n"))
-	if got := n.Get("/other").Status; got != 200 {
-		t.Errorf("/other has status %d", got)
-	}
-	if got := n.Get("/limited").Status; got != 429 {
-		t.Errorf("status %d: the reload reset the limit", got)
-	}
+
+	nodetest.Reload(t, node, nodetest.ConfigFile(routes+`  - {path: /other, upstream: "${UPSTREAM}"}`))
+
+	checkStatus(t, "the new route", node.Get("/other"), 200)
+	checkStatus(t, "the third request with a burst of 2", node.Get("/limited"), 429)
 }
 
-// Clients send requests while the file changes ten times. The fifth version is invalid.
+// Clients send requests while the file changes ten times. The sixth version is invalid.
 func TestReloadUnderLoadLosesNoRequest(t *testing.T) {
 	t.Parallel()
-	n, upstream := startAt(t, "/v1")
+	node, upstream := startAt(t, "/v1")
+
 	var sent atomic.Int64
 	var stop atomic.Bool
 	var clients sync.WaitGroup
@@ -150,8 +167,9 @@ func TestReloadUnderLoadLosesNoRequest(t *testing.T) {
 		clients.Go(func() {
 			client := http.Client{Timeout: testutil.Timeout, Transport: &http.Transport{}}
 			defer client.CloseIdleConnections()
+
 			for !stop.Load() {
-				resp, err := client.Get(n.URL("/v1"))
+				resp, err := client.Get(node.URL("/v1"))
 				if err != nil {
 					t.Errorf("a request is lost: %v", err)
 					return
@@ -159,77 +177,85 @@ func TestReloadUnderLoadLosesNoRequest(t *testing.T) {
 				_, _ = io.Copy(io.Discard, resp.Body)
 				_ = resp.Body.Close()
 				if resp.StatusCode != http.StatusOK {
-					t.Errorf("status %d", resp.StatusCode)
+					t.Errorf("got status %d, want 200", resp.StatusCode)
 				}
 				sent.Add(1)
 			}
 		})
 	}
+
+	// The valid versions differ only in a comment.
 	for i := range 10 {
 		want := sent.Load() + 20
 		testutil.Eventually(t, "the clients send requests", func() bool { return sent.Load() >= want || t.Failed() })
 		if i == 5 {
-			n.Replace("routes: [invalid")
-			_ = n.Gateway.Reload() // nil if the node has read the file by itself
+			node.Replace("routes: [invalid")
+			_ = node.Gateway.Reload() // nil if the node has read the file by itself
 			continue
 		}
-		nodetest.Reload(t, n, routeAt("/v1")+"# "+strings.Repeat("x", i+1))
+		nodetest.Reload(t, node, routeAt("/v1")+"# "+strings.Repeat("x", i+1))
 	}
 	stop.Store(true)
 	clients.Wait()
+
 	if got := int64(upstream.Count()); got != sent.Load() {
 		t.Errorf("the upstream received %d of %d requests", got, sent.Load())
 	}
-	if n.Metrics().Sum("gateway_config_info", `loads="10"`) != 1 {
+	if node.Metrics().Sum("gateway_config_info", `loads="10"`) != 1 {
 		t.Error("want 10 loads: the first, and nine valid changes")
 	}
 }
 
-func TestReloadLogsTheDifference(t *testing.T) {
+func TestReloadLogsTheDifferenceWithoutSecrets(t *testing.T) {
 	t.Parallel()
-	file := func(secret, keys string) string {
-		return nodetest.ConfigFile("jwt: {secret: " + secret + "}\n" + `routes: [{path: /a, respond: {}, ` + keys + `}]`)
-	}
-	n := harness.Start(t, file("hunter1", "auth_required: true"))
-	n.Replace(file("hunter2", "auth_required: false"))
+	node, _ := nodetest.Start(t, `
+jwt: {secret: hunter1}
+routes: [{path: /a, respond: {}, auth_required: true}]
+`)
+
+	node.Replace(nodetest.ConfigFile(`
+jwt: {secret: hunter2}
+routes: [{path: /a, respond: {}, auth_required: false}]
+`))
+
 	for _, want := range []string{
 		`"warning":"GET /a loses auth_required (route /a)"`,
 		`"key":"jwt[0].secret","old":"***","new":"***"`,
 		`"key":"routes[/a].auth_required","old":"true","new":"false"`,
 	} {
-		testutil.Eventually(t, "the log has "+want, func() bool { return n.Log.Count(`"loads":2`, want) == 1 })
+		testutil.Eventually(t, "the log has "+want, func() bool { return node.Log.Count(`"loads":2`, want) == 1 })
 	}
-	if strings.Contains(n.Log.String(), "hunter") {
-		t.Errorf("the log has a secret:\n%s", n.Log)
+	if strings.Contains(node.Log.String(), "hunter") {
+		t.Errorf("the log has a secret:\n%s", node.Log)
 	}
 }
 
 func TestLogSettingsAreReloaded(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, "log: {level: error}")
+	node, _ := nodetest.Start(t, "log: {level: error}")
 	reloadAndGet := func(settings, path string) {
 		t.Helper()
-		nodetest.Reload(t, n, nodetest.ConfigFile("log: {"+settings+"}"))
-		n.Get(path)
+		nodetest.Reload(t, node, nodetest.ConfigFile(settings))
+		node.Get(path)
 	}
 
-	reloadAndGet("level: warn", "/hidden-by-level")
-	reloadAndGet("access: off", "/hidden-by-access")
-	reloadAndGet("level: debug", "/logged")
-	nodetest.Dial(t, n, "PRI is not followed by the rest of the preface")
+	reloadAndGet("log: {level: warn}", "/hidden-by-level")
+	reloadAndGet("log: {access: off}", "/hidden-by-access")
+	reloadAndGet("log: {level: debug}", "/logged")
+	nodetest.Dial(t, node, "PRI is not followed by the rest of the preface") // causes a line at the level debug
 
-	nodetest.WaitForLog(t, n, `"level":"debug"`, "http/2 connection ended with an error")
-	nodetest.WaitForLog(t, n, `"path":"/logged"`)
-	if line := n.Log.Line("/hidden"); line != "" {
+	nodetest.WaitForLog(t, node, `"level":"debug"`, "http/2 connection ended with an error")
+	nodetest.WaitForLog(t, node, `"path":"/logged"`)
+	if line := node.Log.Line("/hidden"); line != "" {
 		t.Errorf("the log has the line %s", line)
 	}
 }
 
 func TestReloadThatRaisesTheLogLevelIsStillLogged(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, "routes: [{path: /a, respond: {}, auth_required: true}]")
+	node, _ := nodetest.Start(t, "routes: [{path: /a, respond: {}, auth_required: true}]")
 
-	nodetest.Reload(t, n, nodetest.ConfigFile("log: {level: error}\nroutes: [{path: /a, respond: {}}]"))
+	nodetest.Reload(t, node, nodetest.ConfigFile("log: {level: error}\nroutes: [{path: /a, respond: {}}]"))
 
-	nodetest.WaitForLog(t, n, "config change may open access")
+	nodetest.WaitForLog(t, node, "config change may open access")
 }

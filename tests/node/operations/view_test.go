@@ -1,8 +1,8 @@
 package operations
 
 import (
-	"fmt"
 	"net/http"
+	"reflect"
 	"slices"
 	"sync"
 	"testing"
@@ -24,9 +24,15 @@ type limitState struct {
 
 func TestClusterEndpointShowsLimits(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `global_rate_limit: {rps: 1000, burst: 2000, key_by: global}
+	node, _ := nodetest.Start(t, `
+global_rate_limit: {rps: 1000, burst: 2000, key_by: global}
 routes:
-  - {path: "/a/*", upstream: "${UPSTREAM}", methods: [GET], rate_limit: [{rate: 1, per: day, burst: 4, key_by: ip}, {rate: 10, per: hour, key_by: user, name: hourly, shadow: true}]}
+  - path: "/a/*"
+    upstream: "${UPSTREAM}"
+    methods: [GET]
+    rate_limit:
+      - {rate: 1, per: day, burst: 4, key_by: ip}
+      - {rate: 10, per: hour, key_by: user, name: hourly, shadow: true}
   - {path: "/b", upstream: "http://127.0.0.1:1/x"}
 `)
 	type clusterState struct {
@@ -42,48 +48,70 @@ routes:
 			Limits []limitState
 		}
 	}
+
+	// After the burst of 4, the requests get a 429.
 	var state clusterState
-	keepRequesting(t, n.URL("/a/1"))
+	keepRequesting(t, node.URL("/a/1"))
 	testutil.Eventually(t, "the last second is shown", func() bool {
 		state = clusterState{}
-		n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
+		node.AdminRequest("GET", "/cluster", "").JSON(t, &state)
 		return len(state.Routes) == 2 && len(state.Routes[0].Limits) == 2 &&
 			state.Routes[0].RPS > 0 && len(state.Members) == 1 && state.Members[0].Limited > 0
 	})
-	if l := state.Routes[0].Limits[0]; l.KeyBy != "ip" || l.Rate != 1 || l.Burst != 4 || l.Per != "day" {
-		t.Errorf("the first limit is %+v", l)
+
+	want := []limitState{
+		{KeyBy: "ip", Rate: 1, Per: "day", Burst: 4},
+		{Name: "hourly", KeyBy: "user", Rate: 10, Per: "hour", Burst: 10, Shadow: true},
 	}
-	if l := state.Routes[0].Limits[1]; !l.Shadow || l.Name != "hourly" || l.Per != "hour" || l.KeyBy != "user" {
-		t.Errorf("the second limit is %+v", l)
+	if got := state.Routes[0].Limits; !slices.Equal(got, want) {
+		t.Errorf("the route has the limits %+v, want %+v", got, want)
 	}
-	if len(state.Global) != 1 || state.Global[0].Burst != 2000 || state.Redis.Configured {
-		t.Errorf("the global limit is %+v, Redis is %+v", state.Global, state.Redis)
+	if len(state.Global) != 1 || state.Global[0].Burst != 2000 {
+		t.Errorf("the global limits are %+v, want one with a burst of 2000", state.Global)
+	}
+	if state.Redis.Configured {
+		t.Error("Redis is shown as configured")
 	}
 }
 
 // The page links routes to backends by these names.
 func TestClusterEndpointNamesUpstreams(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `routes:
+	node, _ := nodetest.Start(t, `routes:
   - {path: /a, upstreams: [{url: "https://127.0.0.1:2", backup: true}, {url: "http://127.0.0.1:1/v1"}]}
   - {path: /b, respond: {}}`)
-	var state struct {
-		Routes   []struct{ Upstreams, Backups []string }
-		Backends []struct{ Upstream string }
+	type route struct{ Upstreams, Backups []string }
+	type backend struct{ Upstream string }
+	type view struct {
+		Routes   []route
+		Backends []backend
 	}
-	n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
-	const want = "{[{[127.0.0.1:1] [https://127.0.0.1:2]} {[] []}] [{127.0.0.1:1} {https://127.0.0.1:2}]}"
-	if got := fmt.Sprint(state); got != want || state.Routes[1].Upstreams == nil {
-		t.Errorf("got %s, want %s without a null for upstreams", got, want)
+
+	var got view
+	node.AdminRequest("GET", "/cluster", "").JSON(t, &got)
+
+	want := view{
+		Routes: []route{
+			{Upstreams: []string{"127.0.0.1:1"}, Backups: []string{"https://127.0.0.1:2"}},
+			{Upstreams: []string{}}, // not null
+		},
+		Backends: []backend{{Upstream: "127.0.0.1:1"}, {Upstream: "https://127.0.0.1:2"}},
+	}
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got %#v, want %#v", got, want)
 	}
 }
 
-// Only the other node gets requests.
+// A node shows the latency of the whole cluster. Here, only the other node gets a request.
 func TestClusterEndpointShowsLatency(t *testing.T) {
 	t.Parallel()
-	upstream := harness.StartUpstream(t)
-	nodes := harness.StartCluster(t, 2, harness.Config{Routes: []string{`path: /slow, upstream: "` + upstream.URL + `"`}})
+	nodes := harness.StartCluster(t, 2, harness.Config{
+		Upstream: harness.StartUpstream(t).URL,
+		Sections: `routes: [{path: /slow, upstream: "${UPSTREAM}"}]`,
+	})
+
 	nodes[1].Get("/slow?delay_ms=50")
+
 	var state struct {
 		Routes, Backends []struct {
 			MeanMS float64 `json:"mean_ms"`
@@ -94,7 +122,7 @@ func TestClusterEndpointShowsLatency(t *testing.T) {
 		return state.Routes[0].MeanMS > 0 && state.Backends[0].MeanMS > 0
 	})
 	if route, backend := state.Routes[0].MeanMS, state.Backends[0].MeanMS; backend < 50 || route < backend {
-		t.Errorf("the route takes %g ms and its backend %g, want at least 50 for the backend, and more for the route", route, backend)
+		t.Errorf("the route takes %g ms and its backend %g, want 50 <= backend <= route", route, backend)
 	}
 }
 
@@ -110,10 +138,12 @@ func keepRequesting(t *testing.T, url string) {
 // Scripts and the cluster page loop over the lists without a check for null.
 func TestClusterEndpointHasNoNullLists(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}"}]`)
+	node, _ := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}"}]`)
 	var state map[string]any
-	n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
-	for _, list := range []string{"problems", "notes", "warnings", "members", "breakers", "events", "certificates", "routes"} {
+	node.AdminRequest("GET", "/cluster", "").JSON(t, &state)
+
+	lists := []string{"problems", "notes", "warnings", "members", "breakers", "events", "certificates", "routes"}
+	for _, list := range lists {
 		if _, isList := state[list].([]any); !isList {
 			t.Errorf("%s is %v, want a list", list, state[list])
 		}
@@ -125,18 +155,19 @@ func TestClusterEndpointShowsTheCache(t *testing.T) {
 	t.Parallel()
 	const token = "an-admin-token-of-the-tests"
 	upstream := harness.StartUpstream(t)
-	n := harness.Start(t, harness.Config{
-		Token: token,
-		Routes: []string{
-			`path: "/page", upstream: "` + upstream.URL + `", cache: {}, breaker: {failures: 1, open_ms: 60000}`,
-			`path: "/other", upstream: "` + upstream.URL + `"`,
-		},
-	}.YAML())
-	n.Token = token
+	node := harness.Start(t, harness.Config{Token: token, Upstream: upstream.URL, Sections: `
+routes:
+  - {path: /page, upstream: "${UPSTREAM}", cache: {}, breaker: {failures: 1, open_ms: 60000}}
+  - {path: /other, upstream: "${UPSTREAM}"}
+`}.YAML())
+	node.Token = token
+
+	// With the upstream down, all requests get the stored page.
 	upstream.Handle(nodetest.FallbackPage("the page"))
-	n.Get("/page")
+	node.Get("/page")
 	upstream.Stop()
-	keepRequesting(t, n.URL("/page"))
+	keepRequesting(t, node.URL("/page"))
+
 	var state struct {
 		Routes []struct {
 			HitRatio *float64 `json:"cache_hit_ratio"`
@@ -144,25 +175,29 @@ func TestClusterEndpointShowsTheCache(t *testing.T) {
 		Events []struct{ Subject, Text string }
 	}
 	testutil.Eventually(t, "the requests from the cache are shown", func() bool {
-		n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
+		node.AdminRequest("GET", "/cluster", "").JSON(t, &state)
 		return *state.Routes[0].HitRatio > 0
 	})
 	if state.Routes[1].HitRatio != nil {
 		t.Errorf("a route without a cache has the hit ratio %g", *state.Routes[1].HitRatio)
 	}
-	if got := n.AdminRequest("POST", "/cache/purge", `{"path": "/page"}`); got.Status != 202 {
+
+	// A purge becomes an event, with the node that has received it.
+	if got := node.AdminRequest("POST", "/cache/purge", `{"path": "/page"}`); got.Status != 202 {
 		t.Fatalf("got status %d for a purge: %s", got.Status, got.Body)
 	}
-	want := "cache purged through " + n.Cluster().Self + ": /page"
+	want := "cache purged through " + node.Cluster().Self + ": /page"
 	testutil.Eventually(t, want, func() bool {
-		n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
-		return slices.ContainsFunc(state.Events, func(e struct{ Subject, Text string }) bool { return e.Subject+" "+e.Text == want })
+		node.AdminRequest("GET", "/cluster", "").JSON(t, &state)
+		return slices.ContainsFunc(state.Events, func(e struct{ Subject, Text string }) bool {
+			return e.Subject+" "+e.Text == want
+		})
 	})
 }
 
 func TestChartCountsOnlyTheGatewaysOwn429sAsLimited(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes:
+	node, upstream := nodetest.Start(t, `routes:
   - {path: /upstream, upstream: "${UPSTREAM}"}
   - {path: /service, upstream: "${UPSTREAM}", forward_auth: {url: "${UPSTREAM}/check"}}
   - {path: /limit, respond: {}, rate_limit: {rate: 1, per: day}}
@@ -175,14 +210,14 @@ func TestChartCountsOnlyTheGatewaysOwn429sAsLimited(t *testing.T) {
 	}
 	hasPoint := func(matches func(point) bool) bool {
 		var view struct{ Chart struct{ Points []point } }
-		n.AdminRequest("GET", "/cluster", "").JSON(t, &view)
+		node.AdminRequest("GET", "/cluster", "").JSON(t, &view)
 		return slices.ContainsFunc(view.Chart.Points, matches)
 	}
 	isLimited := func(p point) bool { return p.Limited > 0 }
 
-	n.Get("/upstream")
-	n.Get("/service")
-	n.Get("/limit") // uses up the limit
+	node.Get("/upstream")
+	node.Get("/service")
+	node.Get("/limit") // uses up the limit
 	testutil.Eventually(t, "the chart has other 4xx", func() bool {
 		return hasPoint(func(p point) bool { return p.Other > 0 })
 	})
@@ -190,13 +225,13 @@ func TestChartCountsOnlyTheGatewaysOwn429sAsLimited(t *testing.T) {
 		t.Error("the chart counts the 429 of an upstream or an authorization service as rate limited")
 	}
 
-	n.Get("/limit")
+	node.Get("/limit")
 	testutil.Eventually(t, "the chart has a limited request", func() bool { return hasPoint(isLimited) })
 }
 
 func TestClusterEndpointShowsTheRoundTripToRedis(t *testing.T) {
 	t.Parallel()
-	n := harness.Start(t, harness.Config{Redis: harness.StartRedis(t).Addr}.YAML())
+	node := harness.Start(t, harness.Config{Redis: harness.StartRedis(t).Addr}.YAML())
 
 	testutil.Eventually(t, "the node has measured Redis", func() bool {
 		var view struct {
@@ -204,7 +239,7 @@ func TestClusterEndpointShowsTheRoundTripToRedis(t *testing.T) {
 				RedisMS float64 `json:"redis_ms"`
 			}
 		}
-		n.AdminRequest("GET", "/cluster", "").JSON(t, &view)
+		node.AdminRequest("GET", "/cluster", "").JSON(t, &view)
 		return view.Members[0].RedisMS > 0
 	})
 }
