@@ -18,11 +18,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// startCompressing starts a node with a route for each part that can produce the body of a response.
-func startCompressing(t *testing.T) (n *harness.Node, upstream *harness.Upstream, paths []string) {
+// startCompressing starts a node with a route for each part that can produce the body of a response. paths are
+// those of the routes that compress; /off/ does not.
+func startCompressing(t *testing.T) (node *harness.Node, upstream *harness.Upstream, paths []string) {
 	t.Helper()
 	upstream = harness.StartUpstream(t)
-	n = harness.StartWithMiddleware(t, nodetest.ConfigFile(`routes:
+	node = harness.StartWithMiddleware(t, nodetest.ConfigFile(`routes:
   - {path: "/plain/*", upstream: "${UPSTREAM}", compress: true}
   - {path: "/h2/*", upstream: "${HTTP2_UPSTREAM}", compress: true}
   - {path: "/cache/*", upstream: "${UPSTREAM}", compress: true, cache: {ttl_s: 600}}
@@ -30,9 +31,10 @@ func startCompressing(t *testing.T) (n *harness.Node, upstream *harness.Upstream
   - {path: "/off/*", upstream: "${UPSTREAM}"}`),
 		middleware.Handlers{"next": func(c fiber.Ctx) error { return c.Next() }},
 		"UPSTREAM="+upstream.URL, "HTTP2_UPSTREAM=h2c://"+upstream.Addr)
-	return n, upstream, []string{"/plain/", "/h2/", "/cache/", "/middleware/"}
+	return node, upstream, []string{"/plain/", "/h2/", "/cache/", "/middleware/"}
 }
 
+// decoder decompresses r. For the coding "identity", it returns r itself.
 func decoder(t *testing.T, coding string, r io.Reader) io.Reader {
 	t.Helper()
 	var err error
@@ -48,17 +50,9 @@ func decoder(t *testing.T, coding string, r io.Reader) io.Reader {
 	return r
 }
 
-func numberedLines(size int) string {
-	var b strings.Builder
-	for i := 0; b.Len() < size; i++ {
-		fmt.Fprintf(&b, "this is line %d\n", i)
-	}
-	return b.String()[:size]
-}
-
-func TestCompression(t *testing.T) {
+func TestResponsesAreCompressedAsTheClientAsks(t *testing.T) {
 	t.Parallel()
-	n, upstream, paths := startCompressing(t)
+	node, upstream, paths := startCompressing(t)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		size, _ := strconv.Atoi(r.FormValue("size"))
 		w.Header().Set("Content-Type", "text/plain")
@@ -66,46 +60,65 @@ func TestCompression(t *testing.T) {
 		w.Header().Set("Content-Length", r.FormValue("size"))
 		_, _ = io.WriteString(w, numberedLines(size))
 	})
-	client := nodetest.HTTP2Client(t, nil)
+
+	check := func(resp harness.Response, what, coding string, size int) {
+		t.Helper()
+		decoded, err := io.ReadAll(decoder(t, coding, strings.NewReader(resp.Body)))
+		if err != nil || string(decoded) != numberedLines(size) {
+			t.Errorf("%s: decoded %d bytes with error %v, want the original text", what, len(decoded), err)
+		}
+
+		if coding == "identity" {
+			checkHeaders(t, what, resp.Header, headerValues{"Vary": "Accept-Encoding", "Accept-Ranges": "bytes"})
+			return
+		}
+		// The upstream's ranges do not apply to the compressed body.
+		want := headerValues{"Vary": "Accept-Encoding", "Accept-Ranges": "", "Content-Encoding": coding}
+		checkHeaders(t, what, resp.Header, want)
+		if len(resp.Body) > size/3 {
+			t.Errorf("%s: got %d bytes, want at most a third of %d", what, len(resp.Body), size)
+		}
+	}
+
+	http2Client := nodetest.HTTP2Client(t, nil)
 	for _, path := range paths {
 		for _, size := range []int{2000, 300_000} {
-			url := n.URL(fmt.Sprint(path, "?size=", size))
-			want := numberedLines(size)
+			url := node.URL(fmt.Sprint(path, "?size=", size))
 			for _, coding := range []string{"gzip", "zstd", "identity"} { // the last ones are hits in the cache
-				for _, resp := range []harness.Response{
-					harness.Request(t, "GET", url, "", "Accept-Encoding", coding), nodetest.SendHTTP2(t, client, "GET", url, nil, "Accept-Encoding", coding),
-				} {
-					h := resp.Header
-					isPlain := coding == "identity"
-					got, err := io.ReadAll(decoder(t, coding, strings.NewReader(resp.Body)))
-					if err != nil || string(got) != want || (!isPlain && (len(resp.Body) > size/3 || h.Get("Content-Encoding") != coding)) ||
-						h.Get("Vary") != "Accept-Encoding" || (h.Get("Accept-Ranges") != "") != isPlain {
-						t.Errorf("%s as %s: got %d bytes, %d decoded, %v, %v", url, coding, len(resp.Body), len(got), err, h)
-					}
-				}
+				resp := harness.Request(t, "GET", url, "", "Accept-Encoding", coding)
+				check(resp, url+" over HTTP/1.1 as "+coding, coding, size)
+
+				resp = nodetest.SendHTTP2(t, http2Client, "GET", url, nil, "Accept-Encoding", coding)
+				check(resp, url+" over HTTP/2 as "+coding, coding, size)
 			}
 		}
 	}
-	nodetest.WaitForLog(t, n, `"path":"/plain/"`, `"bytes_out":2000`)
-	if line := n.Log.Line(`"error"`); line != "" {
+
+	nodetest.WaitForLog(t, node, `"path":"/plain/"`, `"bytes_out":2000`)
+	if line := node.Log.Line(`"error"`); line != "" {
 		t.Errorf("the log has an error: %s", line)
 	}
-	if h := n.Get("/off/?size=2000", "Accept-Encoding", "gzip").Header; h.Get("Content-Encoding")+h.Get("Vary") != "" {
-		t.Errorf("without compress: got %v", h)
-	}
-	head := harness.Request(t, "HEAD", n.URL("/plain/?size=2000"), "", "Accept-Encoding", "gzip").Header
-	if head.Get("Content-Length") != "2000" || head.Get("Content-Encoding") != "" || head.Get("Vary") != "Accept-Encoding" {
-		t.Errorf("HEAD: got %v", head)
-	}
-	old := harness.RequestRaw(t, n.Addr, "GET /plain/?size=300000 HTTP/1.0\r\nAccept-Encoding: gzip\r\n\r\n")
-	if got, err := io.ReadAll(decoder(t, "gzip", strings.NewReader(old.Body))); err != nil || len(got) != 300_000 {
-		t.Errorf("HTTP/1.0: got %d bytes, %v", len(got), err)
-	}
+
+	resp := node.Get("/off/?size=2000", "Accept-Encoding", "gzip")
+	checkHeaders(t, "a route without compress", resp.Header, headerValues{"Content-Encoding": "", "Vary": ""})
+
+	resp = harness.Request(t, "HEAD", node.URL("/plain/?size=2000"), "", "Accept-Encoding", "gzip")
+	checkHeaders(t, "HEAD", resp.Header, headerValues{
+		"Content-Length":   "2000",
+		"Content-Encoding": "",
+		"Vary":             "Accept-Encoding",
+	})
+
+	// HTTP/1.0 has no chunks for a body of unknown length.
+	resp = harness.RequestRaw(t, node.Addr, "GET /plain/?size=300000 HTTP/1.0\r\nAccept-Encoding: gzip\r\n\r\n")
+	check(resp, "HTTP/1.0", "gzip", 300_000)
 }
 
+// The gateway adds the coding to a strong ETag. It must remove it from conditions, or the upstream would not know the
+// tag.
 func TestCompressedResponsesCanBeRevalidated(t *testing.T) {
 	t.Parallel()
-	n, upstream, paths := startCompressing(t)
+	node, upstream, paths := startCompressing(t)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) { // compares strings, as many applications do
 		tag := r.FormValue("weak") + `"v1"`
 		w.Header().Set("Etag", tag)
@@ -118,87 +131,103 @@ func TestCompressedResponsesCanBeRevalidated(t *testing.T) {
 			_, _ = io.WriteString(w, numberedLines(2000))
 		}
 	})
-	f := func(url, coding, want string) {
+
+	f := func(url, coding, wantTag string) {
 		t.Helper()
-		t.Run(testutil.CaseName(coding, want), func(t *testing.T) {
+		t.Run(testutil.CaseName(url, coding), func(t *testing.T) {
 			t.Helper()
-			first := n.For(t).Get(url, "Accept-Encoding", coding)
-			second := n.For(t).Get(url, "Accept-Encoding", coding, "If-None-Match", want)
-			if h := second.Header; first.Header.Get("Etag") != want || second.Status != 304 || h.Get("Etag") != want || h.Get("Vary") != "Accept-Encoding" {
-				t.Errorf("%s as %s: got the tag %s, then %d with %v", url, coding, first.Header.Get("Etag"), second.Status, h)
-			}
-			if resp := harness.Request(t, "PUT", n.URL(url), "", "If-Match", want); resp.Status != 200 {
-				t.Errorf("%s: If-Match %s got status %d", url, want, resp.Status)
-			}
+			resp := node.For(t).Get(url, "Accept-Encoding", coding)
+			checkHeaders(t, "the first response", resp.Header, headerValues{"Etag": wantTag})
+
+			resp = node.For(t).Get(url, "Accept-Encoding", coding, "If-None-Match", wantTag)
+			checkStatus(t, "If-None-Match", resp, 304)
+			checkHeaders(t, "the 304", resp.Header, headerValues{"Etag": wantTag, "Vary": "Accept-Encoding"})
+
+			checkStatus(t, "If-Match", harness.Request(t, "PUT", node.URL(url), "", "If-Match", wantTag), 200)
 		})
 	}
+
 	for _, path := range paths {
 		f(path, "gzip", `W/"v1+gzip"`)
 		f(path, "zstd", `W/"v1+zstd"`)
 		f(path, "identity", `"v1"`)
 		f(path+"?weak=W/", "gzip", `W/"v1"`)
 	}
+
+	// Some clients drop the W/.
 	for _, path := range append(paths, "/off/") { // a route for changes often has other settings
-		if got := harness.Request(t, "PUT", n.URL(path), "", "If-Match", `"v1+gzip"`).Status; got != 200 {
+		if got := harness.Request(t, "PUT", node.URL(path), "", "If-Match", `"v1+gzip"`).Status; got != 200 {
 			t.Errorf("%s: a tag without W/ got status %d", path, got)
 		}
 	}
-	if got := n.Get("/plain/", "If-None-Match", `"v1+gzip"`); got.Status != 304 || got.Header.Get("Etag") != `W/"v1+gzip"` {
-		t.Errorf("a tag without W/ got %d with %v", got.Status, got.Header)
-	}
+	resp := node.Get("/plain/", "If-None-Match", `"v1+gzip"`)
+	checkStatus(t, "If-None-Match without W/", resp, 304)
+	checkHeaders(t, "the 304", resp.Header, headerValues{"Etag": `W/"v1+gzip"`})
 }
 
-// Each part arrives before the upstream sends the next. Then the upstream either ends with a trailer, or fails.
-func TestCompressedStreams(t *testing.T) {
+// Each part arrives before the upstream sends the next. Then the upstream either ends with a trailer, or aborts, which
+// must not look like the end of the body.
+func TestCompressedStreamsAreNotBuffered(t *testing.T) {
 	t.Parallel()
-	n, upstream, paths := startCompressing(t)
+	node, upstream, paths := startCompressing(t)
+	const part = "{}\n"
 	next := make(chan struct{})
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/x-ndjson")
 		w.Header().Set("Trailer", "X-Sum")
 		for range 2 {
-			_, _ = io.WriteString(w, "{}\n")
+			_, _ = io.WriteString(w, part)
 			w.(http.Flusher).Flush()
 			select {
 			case <-next:
 			case <-r.Context().Done():
 			}
 		}
-		if r.FormValue("fail") == "true" {
+
+		if r.FormValue("end") == "abort" {
 			panic(http.ErrAbortHandler)
 		}
 		w.Header().Set("X-Sum", "2")
 	})
-	f := func(client *http.Client, path, coding string, fails bool) {
-		t.Helper()
-		t.Run(testutil.CaseName(coding, fails), func(t *testing.T) {
-			t.Helper()
-			url := n.URL(fmt.Sprintf("%s%s/%p?fail=%t", path, coding, client, fails))
-			req, _ := http.NewRequestWithContext(t.Context(), "GET", url, nil)
-			req.Header.Set("Accept-Encoding", coding)
-			resp, err := client.Do(req)
-			if err != nil {
-				t.Fatal(err)
+
+	// read receives both parts, and returns how the body has ended.
+	read := func(t *testing.T, client *http.Client, path, coding string) (trailers http.Header, err error) {
+		resp, err := (*harness.Client)(client).Open(t.Context(), "GET", node.URL(path), "", "Accept-Encoding", coding)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+
+		body := decoder(t, coding, resp.Body)
+		got := make([]byte, len(part))
+		for range 2 {
+			if _, err := io.ReadFull(body, got); err != nil || string(got) != part {
+				t.Fatalf("got %q and error %v, want %q", got, err, part)
 			}
-			defer resp.Body.Close()
-			body := decoder(t, coding, resp.Body)
-			part := make([]byte, 3)
-			for range 2 {
-				if _, err := io.ReadFull(body, part); err != nil || string(part) != "{}\n" {
-					t.Fatalf("%s: got %q, %v", url, part, err)
-				}
-				next <- struct{}{}
-			}
-			if _, err := io.ReadAll(body); (err != nil) != fails || (!fails && resp.Trailer.Get("X-Sum") != "2") {
-				t.Errorf("%s: the body ended with %v and the trailers %v", url, err, resp.Trailer)
-			}
-		})
+			next <- struct{}{}
+		}
+		_, err = io.ReadAll(body)
+		return resp.Trailer, err
 	}
-	for _, client := range []*http.Client{{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: testutil.Timeout}, nodetest.HTTP2Client(t, nil)} {
-		for _, path := range paths {
+
+	clients := map[string]*http.Client{
+		"http1": {Transport: &http.Transport{DisableKeepAlives: true}, Timeout: testutil.Timeout},
+		"http2": nodetest.HTTP2Client(t, nil),
+	}
+	for protocol, client := range clients {
+		for _, route := range paths {
 			for _, coding := range []string{"gzip", "zstd"} {
-				f(client, path, coding, false)
-				f(client, path, coding, true)
+				path := route + coding + "/" + protocol // new to the cache
+				t.Run(testutil.CaseName(path), func(t *testing.T) {
+					trailers, err := read(t, client, path+"?end=trailer", coding)
+					if err != nil || trailers.Get("X-Sum") != "2" {
+						t.Errorf("the body ended with %v and the trailers %v, want X-Sum: 2", err, trailers)
+					}
+
+					if _, err := read(t, client, path+"?end=abort", coding); err == nil {
+						t.Error("an aborted body ended without an error")
+					}
+				})
 			}
 		}
 	}

@@ -9,12 +9,12 @@ import (
 
 func TestBrowsersCanReadTheHeadersOfARejection(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 cors: {allow_origins: ["*"]}
 routes: [{path: /a, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 1, per: day}}]
 `)
-	n.Get("/a")
-	resp := n.Get("/a", "Origin", "https://app.example.com")
+	node.Get("/a")
+	resp := node.Get("/a", "Origin", "https://app.example.com")
 	if resp.Status != 429 {
 		t.Fatalf("got status %d, want 429", resp.Status)
 	}

@@ -20,104 +20,291 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// exampleCase is a request for the host a.example, and its expected result.
+// exampleCase is a request for the host a.example, and its expected result. Headers are lines such as "Accept: */*".
 type exampleCase struct {
 	request string // the method, and a path for the main port or a URL for the plain one
-	headers string // lines such as "Accept: text/html"
-	// want has lines that the description of the result must have. "name URI" is the upstream and what it receives.
-	// "> " begins a header that it receives, "< " the status, a header or the body of the response, and "!" a text that
-	// must not be there.
-	want string
+	headers []string
+
+	wantUpstream string   // its host name in the configuration; empty: the request must reach none
+	wantURI      string   // that the upstream receives
+	wantReceived []string // among the headers that the upstream receives
+
+	wantStatus     int      // of a response of the gateway itself
+	wantHeaders    []string // among the headers of the response
+	wantBody       string
+	wantBodyPrefix string
+
+	wantAbsent string // a text that is neither in the forwarded request nor in the response
 }
 
+// exampleCases returns the cases for each file in deploy/examples. Each upstream responds as [exampleUpstream].
 func exampleCases() map[string][]exampleCase {
-	toHTTPS := exampleCase{"POST http://a.example/a?b=c", "", "< 308\n< Location: https://a.example/a?b=c"}
-	const hsts = "< Strict-Transport-Security: max-age=31536000; includeSubDomains"
+	toHTTPS := exampleCase{
+		request:     "POST http://a.example/a?b=c",
+		wantStatus:  308,
+		wantHeaders: []string{"Location: https://a.example/a?b=c"},
+	}
+	const hsts = "Strict-Transport-Security: max-age=31536000; includeSubDomains"
 	return map[string][]exampleCase{
 		"appflowy": {
-			{"GET /console/users", "X-Scheme: forged", "console /console/users\n> X-Scheme: https\n!forged"},
-			{"GET http://a.example/console/", "", "console /console/\n> X-Scheme: http"},
-			{"POST /gotrue/token?grant_type=password", "", "gotrue /token?grant_type=password\n> Host: a.example"},
-			{"GET /ws/v1", "", "cloud /ws/v1"},
-			{"PUT /minio-api/b/a%20b?X-Amz-Signature=1", "", "minio /b/a%20b?X-Amz-Signature=1\n> Host: minio:9000"},
+			{
+				request:      "GET /console/users",
+				headers:      []string{"X-Scheme: forged"},
+				wantUpstream: "console",
+				wantURI:      "/console/users",
+				wantReceived: []string{"X-Scheme: https"},
+				wantAbsent:   "forged",
+			},
+			{
+				request:      "GET http://a.example/console/",
+				wantUpstream: "console",
+				wantURI:      "/console/",
+				wantReceived: []string{"X-Scheme: http"},
+			},
+			{
+				request:      "POST /gotrue/token?grant_type=password",
+				wantUpstream: "gotrue",
+				wantURI:      "/token?grant_type=password",
+				wantReceived: []string{"Host: a.example"},
+			},
+			{request: "GET /ws/v1", wantUpstream: "cloud", wantURI: "/ws/v1"},
+			{
+				request:      "PUT /minio-api/b/a%20b?X-Amz-Signature=1",
+				wantUpstream: "minio",
+				wantURI:      "/b/a%20b?X-Amz-Signature=1",
+				wantReceived: []string{"Host: minio:9000"},
+			},
 		},
 		"bitwarden": {
 			toHTTPS,
-			{"GET /api/sync", "", "api /sync\n> X-Forwarded-Prefix: /api"},
-			{"POST /identity/connect/token", "", "identity /identity/connect/token\n> Host: a.example"},
+			{
+				request:      "GET /api/sync",
+				wantUpstream: "api",
+				wantURI:      "/sync",
+				wantReceived: []string{"X-Forwarded-Prefix: /api"},
+			},
+			{
+				request:      "POST /identity/connect/token",
+				wantUpstream: "identity",
+				wantURI:      "/identity/connect/token",
+				wantReceived: []string{"Host: a.example"},
+			},
 		},
 		"budibase": {
-			{"GET /builder/app/7/data?a=b", "", "< 301\n< Location: /builder/workspace/7/data?a=b"},
-			{"GET /app_dev_1/page", "Accept-Encoding: gzip", "apps /app_dev_1/page\n< Content-Encoding: gzip"},
-			{"GET /api/global/self", "", "worker /api/global/self\n< X-Ratelimit-Limit: 40"},
-			{"POST /api/webhooks/1", "", "apps /api/webhooks/1\n< X-Ratelimit-Limit: 10"},
-			{"GET /files/signed/a?s=1", "", "minio /a?s=1\n> Host: minio-service"},
-			{"GET /API/x", "Accept: text/html", "< 400\n< <!doctype html>*\n< X-Frame-Options: SAMEORIGIN"},
+			{
+				request:     "GET /builder/app/7/data?a=b",
+				wantStatus:  301,
+				wantHeaders: []string{"Location: /builder/workspace/7/data?a=b"},
+			},
+			{
+				request:      "GET /app_dev_1/page",
+				headers:      []string{"Accept-Encoding: gzip"},
+				wantUpstream: "apps",
+				wantURI:      "/app_dev_1/page",
+				wantHeaders:  []string{"Content-Encoding: gzip"},
+			},
+			{
+				request:      "GET /api/global/self",
+				wantUpstream: "worker",
+				wantURI:      "/api/global/self",
+				wantHeaders:  []string{"X-Ratelimit-Limit: 40"},
+			},
+			{
+				request:      "POST /api/webhooks/1",
+				wantUpstream: "apps",
+				wantURI:      "/api/webhooks/1",
+				wantHeaders:  []string{"X-Ratelimit-Limit: 10"},
+			},
+			{
+				request:      "GET /files/signed/a?s=1",
+				wantUpstream: "minio",
+				wantURI:      "/a?s=1",
+				wantReceived: []string{"Host: minio-service"},
+			},
+			{
+				request:        "GET /API/x",
+				headers:        []string{"Accept: text/html"},
+				wantStatus:     400,
+				wantHeaders:    []string{"X-Frame-Options: SAMEORIGIN"},
+				wantBodyPrefix: "<!doctype html>",
+			},
 		},
 		"chatwoot": {
 			toHTTPS,
-			{"GET /api/v1", "api_access_token: t", "chatwoot /api/v1\n> Api_access_token: t\n> X-Forwarded-Proto: https\n" + hsts},
+			{
+				request:      "GET /api/v1",
+				headers:      []string{"api_access_token: t"},
+				wantUpstream: "chatwoot",
+				wantURI:      "/api/v1",
+				wantReceived: []string{"Api_access_token: t", "X-Forwarded-Proto: https"},
+				wantHeaders:  []string{hsts},
+			},
 		},
 		"harbor": {
 			toHTTPS,
-			{"GET /", "", "portal /\n< Set-Cookie: id=1; HttpOnly; Secure\n< X-Frame-Options: DENY"},
-			{"POST /c/login", "", "core /c/login\n< Set-Cookie: id=1; Secure"},
-			{"PUT /v2/a/blobs/uploads/1", "Authorization: Bearer t", "core /v2/a/blobs/uploads/1\n> Authorization: Bearer t"},
-			{"POST /service/notifications/jobs", "", "< 404\n" + hsts},
-			{"GET /v1/_ping", "", "< 404"},
+			{
+				request:      "GET /",
+				wantUpstream: "portal",
+				wantURI:      "/",
+				wantHeaders:  []string{"Set-Cookie: id=1; HttpOnly; Secure", "X-Frame-Options: DENY"},
+			},
+			{
+				request:      "POST /c/login",
+				wantUpstream: "core",
+				wantURI:      "/c/login",
+				wantHeaders:  []string{"Set-Cookie: id=1; Secure"},
+			},
+			{
+				request:      "PUT /v2/a/blobs/uploads/1",
+				headers:      []string{"Authorization: Bearer t"},
+				wantUpstream: "core",
+				wantURI:      "/v2/a/blobs/uploads/1",
+				wantReceived: []string{"Authorization: Bearer t"},
+			},
+			{request: "POST /service/notifications/jobs", wantStatus: 404, wantHeaders: []string{hsts}},
+			{request: "GET /v1/_ping", wantStatus: 404},
 		},
 		"huly": {
-			{"GET /eyJhbGci.e30.c2ln?sessionId=1", "", "transactor /eyJhbGci.e30.c2ln?sessionId=1"},
-			{"GET /eyes", "", "front /eyes"},
-			{"POST /_accounts", "", "account /"},
+			{
+				request:      "GET /eyJhbGci.e30.c2ln?sessionId=1",
+				wantUpstream: "transactor",
+				wantURI:      "/eyJhbGci.e30.c2ln?sessionId=1",
+			},
+			{request: "GET /eyes", wantUpstream: "front", wantURI: "/eyes"},
+			{request: "POST /_accounts", wantUpstream: "account", wantURI: "/"},
 		},
-		"internal-service": {toHTTPS, {"GET /a", "", "service /a\n> X-Real-Ip: 127.0.0.1"}},
+		"internal-service": {toHTTPS, {
+			request:      "GET /a",
+			wantUpstream: "service",
+			wantURI:      "/a",
+			wantReceived: []string{"X-Real-Ip: 127.0.0.1"},
+		}},
 		"lasuite-docs": {
 			toHTTPS,
-			{"GET /collaboration/ws/?room=1", "", "collaboration /collaboration/ws/?room=1"},
-			{"GET /docs/1/", "", "frontend /docs/1/"},
-			{"GET /api/v1.0/users/", "Authorization: Bearer t", "backend /api/v1.0/users/\n> Authorization: Bearer t"},
-			{"GET /media/1/a.png", "", "minio /docs-media/1/a.png\n> Authorization: signed /media/1/a.png\n> Host: minio:9000"},
+			{
+				request:      "GET /collaboration/ws/?room=1",
+				wantUpstream: "collaboration",
+				wantURI:      "/collaboration/ws/?room=1",
+			},
+			{request: "GET /docs/1/", wantUpstream: "frontend", wantURI: "/docs/1/"},
+			{
+				request:      "GET /api/v1.0/users/",
+				headers:      []string{"Authorization: Bearer t"},
+				wantUpstream: "backend",
+				wantURI:      "/api/v1.0/users/",
+				wantReceived: []string{"Authorization: Bearer t"},
+			},
+			{
+				request:      "GET /media/1/a.png",
+				wantUpstream: "minio",
+				wantURI:      "/docs-media/1/a.png",
+				wantReceived: []string{"Authorization: signed /media/1/a.png", "Host: minio:9000"},
+			},
 		},
 		"lemmy": {
-			{"GET /c/go", "Accept: text/html", "ui /c/go"},
-			{"GET /c/go", "Accept: application/activity+json, application/ld+json", "lemmy /c/go"},
-			{"GET /c/go", `Accept: application/ld+json; profile="https://www.w3.org/ns/activitystreams"`, "lemmy /c/go"},
-			{"POST /inbox", "", "lemmy /inbox"},
-			{"GET /c/go/?page=2", "", "< 308\n< Location: /c/go?page=2"},
-			{"DELETE /pictrs/image/1", "", "lemmy /pictrs/image/1"},
+			{request: "GET /c/go", headers: []string{"Accept: text/html"}, wantUpstream: "ui", wantURI: "/c/go"},
+			{
+				request:      "GET /c/go",
+				headers:      []string{"Accept: application/activity+json, application/ld+json"},
+				wantUpstream: "lemmy",
+				wantURI:      "/c/go",
+			},
+			{
+				request: "GET /c/go",
+				headers: []string{
+					`Accept: application/ld+json; profile="https://www.w3.org/ns/activitystreams"`,
+				},
+				wantUpstream: "lemmy",
+				wantURI:      "/c/go",
+			},
+			{request: "POST /inbox", wantUpstream: "lemmy", wantURI: "/inbox"},
+			{request: "GET /c/go/?page=2", wantStatus: 308, wantHeaders: []string{"Location: /c/go?page=2"}},
+			{request: "DELETE /pictrs/image/1", wantUpstream: "lemmy", wantURI: "/pictrs/image/1"},
 		},
 		"revolt": {
 			toHTTPS,
-			{"GET /autumn/moved", "", "autumn /moved\n< Location: /autumn/new"},
-			{"GET /moved", "", "web /moved\n< Location: /new"},
+			{
+				request:      "GET /autumn/moved",
+				wantUpstream: "autumn",
+				wantURI:      "/moved",
+				wantHeaders:  []string{"Location: /autumn/new"},
+			},
+			{request: "GET /moved", wantUpstream: "web", wantURI: "/moved", wantHeaders: []string{"Location: /new"}},
 		},
 		"rybbit": {
-			{"GET /api/script.js", "Accept-Encoding: gzip, zstd", "backend /api/script.js\n< Content-Encoding: zstd"},
-			{"GET /", "Accept-Encoding: identity", "client /\n!Content-Encoding"},
+			{
+				request:      "GET /api/script.js",
+				headers:      []string{"Accept-Encoding: gzip, zstd"},
+				wantUpstream: "backend",
+				wantURI:      "/api/script.js",
+				wantHeaders:  []string{"Content-Encoding: zstd"},
+			},
+			{
+				request:      "GET /",
+				headers:      []string{"Accept-Encoding: identity"},
+				wantUpstream: "client",
+				wantURI:      "/",
+				wantAbsent:   "Content-Encoding",
+			},
 		},
 		"supabase": {
-			{"GET /rest/v1/a", "apikey: anon-key\nAuthorization: Bearer a.b.c", "postgrest /a\n> Apikey: anon-key\n> Authorization: Bearer a.b.c"},
-			{"GET http://a.example/rest/v1/a?apikey=anon-key&id=eq.1", "", "postgrest /a?id=eq.1"},
-			{"POST /graphql/v1?apikey=anon-key", "", "postgrest /rpc/graphql\n> Content-Profile: graphql_public"},
 			{
-				"OPTIONS /rest/v1/a", "Origin: https://app.example\nAccess-Control-Request-Method: PATCH",
-				"< 204\n< Access-Control-Allow-Origin: *\n< Access-Control-Allow-Headers: Authorization, *",
+				request:      "GET /rest/v1/a",
+				headers:      []string{"apikey: anon-key", "Authorization: Bearer a.b.c"},
+				wantUpstream: "postgrest",
+				wantURI:      "/a",
+				wantReceived: []string{"Apikey: anon-key", "Authorization: Bearer a.b.c"},
 			},
-			{"GET /rest/v1/a", "Origin: https://app.example\napikey: anon-key", "postgrest /a\n< Access-Control-Expose-Headers: *"},
-			{"GET /auth/v1/verify?token=1", "", "gotrue /verify?token=1"},
-			{"GET /auth/v1/user", "", "< 401\n< {\"message\": *"},
-			{"GET /customer/v1/privileged/metrics", "apikey: anon-key", "< 403"},
-			{"GET /customer/v1/privileged/metrics", "Authorization: " + nodetest.BasicAuth("service_role", "service-key"), "admin /privileged/metrics"},
+			{
+				request:      "GET http://a.example/rest/v1/a?apikey=anon-key&id=eq.1",
+				wantUpstream: "postgrest",
+				wantURI:      "/a?id=eq.1",
+			},
+			{
+				request:      "POST /graphql/v1?apikey=anon-key",
+				wantUpstream: "postgrest",
+				wantURI:      "/rpc/graphql",
+				wantReceived: []string{"Content-Profile: graphql_public"},
+			},
+			{
+				request:    "OPTIONS /rest/v1/a",
+				headers:    []string{"Origin: https://app.example", "Access-Control-Request-Method: PATCH"},
+				wantStatus: 204,
+				wantHeaders: []string{
+					"Access-Control-Allow-Origin: *",
+					"Access-Control-Allow-Headers: Authorization, *",
+				},
+			},
+			{
+				request:      "GET /rest/v1/a",
+				headers:      []string{"Origin: https://app.example", "apikey: anon-key"},
+				wantUpstream: "postgrest",
+				wantURI:      "/a",
+				wantHeaders:  []string{"Access-Control-Expose-Headers: *"},
+			},
+			{request: "GET /auth/v1/verify?token=1", wantUpstream: "gotrue", wantURI: "/verify?token=1"},
+			{request: "GET /auth/v1/user", wantStatus: 401, wantBodyPrefix: `{"message": `},
+			{request: "GET /customer/v1/privileged/metrics", headers: []string{"apikey: anon-key"}, wantStatus: 403},
+			{
+				request:      "GET /customer/v1/privileged/metrics",
+				headers:      []string{"Authorization: " + nodetest.BasicAuth("service_role", "service-key")},
+				wantUpstream: "admin",
+				wantURI:      "/privileged/metrics",
+			},
 		},
 		"synapse": {
 			toHTTPS,
-			{"PUT /_matrix/client/v3/rooms/%21a%3Ab/send/m/1", "", "synapse /_matrix/client/v3/rooms/%21a%3Ab/send/m/1"},
-			{"GET /_synapse/admin/v2/users", "", "< 404"},
+			{
+				request:      "PUT /_matrix/client/v3/rooms/%21a%3Ab/send/m/1",
+				wantUpstream: "synapse",
+				wantURI:      "/_matrix/client/v3/rooms/%21a%3Ab/send/m/1",
+			},
+			{request: "GET /_synapse/admin/v2/users", wantStatus: 404},
 		},
 	}
 }
 
+// Each configuration in deploy/examples loads without a warning, and routes as the application needs it.
 func TestExamples(t *testing.T) {
 	t.Parallel()
 	cases := exampleCases()
@@ -125,6 +312,7 @@ func TestExamples(t *testing.T) {
 	if len(files) != len(cases) {
 		t.Fatalf("there are %d examples, and cases for %d", len(files), len(cases))
 	}
+
 	for name, cases := range cases {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -137,6 +325,7 @@ func TestExamples(t *testing.T) {
 	}
 }
 
+// The keys that most configurations use work together. The API key is "anon-key".
 func TestExampleWithEverydayKeys(t *testing.T) {
 	t.Parallel()
 	checkExample(t, `
@@ -146,18 +335,108 @@ api_keys: [{name: anon, hash: "sha256:${ANON_KEY_HASH}"}]
 api_key_auth: {headers: [apikey], query: apikey}
 routes:
   - {path: "/old/:id/*", redirect: "/new/:id/*"}
-  - {name: hooks, path: ["/hooks/*", "/e/*"], upstream: "http://app", request_headers: {set: {X-Url: "{scheme}://{host}{uri}"}}}
+  - name: hooks
+    path: ["/hooks/*", "/e/*"]
+    upstream: "http://app"
+    request_headers: {set: {X-Url: "{scheme}://{host}{uri}"}}
 `, []exampleCase{
-		{"GET http://a.example/e/1?apikey=k", "", "< 308\n< Location: https://a.example/e/1?apikey=k"},
-		{"GET /old/7/a?b=c", "", "< 308\n< Location: /new/7/a?b=c\n< X-Frame-Options: DENY"},
-		{"GET /e/1?apikey=anon-key&a=b", "", "app /e/1?a=b\n> X-Url: https://a.example/e/1?a=b\n> Host: a.example\n!anon-key"},
-		{"POST /hooks/1", "Accept-Encoding: gzip", "app /hooks/1\n< Content-Encoding: gzip\n< X-Frame-Options: DENY"},
-		{"GET /other", "", "< 404\n< X-Frame-Options: DENY"},
+		{
+			request:     "GET http://a.example/e/1?apikey=k",
+			wantStatus:  308,
+			wantHeaders: []string{"Location: https://a.example/e/1?apikey=k"},
+		},
+		{
+			request:     "GET /old/7/a?b=c",
+			wantStatus:  308,
+			wantHeaders: []string{"Location: /new/7/a?b=c", "X-Frame-Options: DENY"},
+		},
+		{
+			request:      "GET /e/1?apikey=anon-key&a=b",
+			wantUpstream: "app",
+			wantURI:      "/e/1?a=b",
+			wantReceived: []string{"X-Url: https://a.example/e/1?a=b", "Host: a.example"},
+			wantAbsent:   "anon-key",
+		},
+		{
+			request:      "POST /hooks/1",
+			headers:      []string{"Accept-Encoding: gzip"},
+			wantUpstream: "app",
+			wantURI:      "/hooks/1",
+			wantHeaders:  []string{"Content-Encoding: gzip", "X-Frame-Options: DENY"},
+		},
+		{request: "GET /other", wantStatus: 404, wantHeaders: []string{"X-Frame-Options: DENY"}},
 	})
 }
 
 // checkExample checks that a configuration has no warnings, runs it with other addresses, and sends the requests.
 func checkExample(t *testing.T, text string, cases []exampleCase) {
+	t.Helper()
+	example := startExample(t, text)
+	for _, test := range cases {
+		t.Run(testutil.CaseName(test.request), func(t *testing.T) {
+			resp := example.send(t, test.request, test.headers)
+
+			var forwarded forwardedRequest
+			select {
+			case forwarded = <-example.forwarded:
+			default:
+			}
+			test.check(t, forwarded, resp)
+		})
+	}
+}
+
+// check compares what an upstream has received, if anything, and the response.
+func (c exampleCase) check(t *testing.T, forwarded forwardedRequest, resp harness.Response) {
+	t.Helper()
+	if forwarded.upstream != c.wantUpstream || forwarded.uri != c.wantURI {
+		t.Errorf("the upstream %q got %q, want %q to get %q",
+			forwarded.upstream, forwarded.uri, c.wantUpstream, c.wantURI)
+	}
+	for _, want := range c.wantReceived {
+		if !slices.Contains(forwarded.headers, want) {
+			t.Errorf("the upstream got the headers %q, want %q among them", forwarded.headers, want)
+		}
+	}
+
+	if c.wantStatus != 0 {
+		checkStatus(t, c.request, resp, c.wantStatus)
+	}
+	headers := headerLines(resp.Header)
+	for _, want := range c.wantHeaders {
+		if !slices.Contains(headers, want) {
+			t.Errorf("the response has the headers %q, want %q among them", headers, want)
+		}
+	}
+	if c.wantBody != "" && resp.Body != c.wantBody {
+		t.Errorf("got the body %.80q, want %q", resp.Body, c.wantBody)
+	}
+	if !strings.HasPrefix(resp.Body, c.wantBodyPrefix) {
+		t.Errorf("got the body %.80q, want it to begin with %q", resp.Body, c.wantBodyPrefix)
+	}
+
+	if all := fmt.Sprint(forwarded, headers, resp.Body); c.wantAbsent != "" && strings.Contains(all, c.wantAbsent) {
+		t.Errorf("got %s, want no %q", all, c.wantAbsent)
+	}
+}
+
+// forwardedRequest is a request as an upstream has received it.
+type forwardedRequest struct {
+	upstream string
+	uri      string
+	headers  []string // lines, including Host
+}
+
+// runningExample is a node with an example configuration.
+type runningExample struct {
+	mainURL   string
+	plainURL  string // of server.http_port
+	forwarded chan forwardedRequest
+}
+
+// startExample checks that a configuration has no warnings in production, and runs it with free ports, a certificate
+// of its own, and an [exampleUpstream] for each host that it names.
+func startExample(t *testing.T, text string) runningExample {
 	t.Helper()
 	replace := func(pattern, with string) { text = regexp.MustCompile(pattern).ReplaceAllString(text, with) }
 	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "a.example")
@@ -168,7 +447,9 @@ func checkExample(t *testing.T, text string, cases []exampleCase) {
 		"${ANON_KEY_HASH}", fmt.Sprintf("%x", sha256.Sum256([]byte("anon-key"))),
 		"${SERVICE_KEY_HASH}", fmt.Sprintf("%x", sha256.Sum256([]byte("service-key"))),
 	).Replace(text)
-	cfg, err := config.LoadContents(file.Contents{Text: []byte(text)}, func(name string) (string, bool) { return "production", name == "GATEWAY_ENV" })
+
+	inProduction := func(name string) (string, bool) { return "production", name == "GATEWAY_ENV" }
+	cfg, err := config.LoadContents(file.Contents{Text: []byte(text)}, inProduction)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -176,86 +457,72 @@ func checkExample(t *testing.T, text string, cases []exampleCase) {
 		t.Errorf("got the warnings %q", warnings)
 	}
 
-	requests := make(chan string, 1) // what an upstream has received
+	example := runningExample{forwarded: make(chan forwardedRequest, 1)}
 	urls := map[string]string{}
 	text = regexp.MustCompile(`"http://[\w:]+`).ReplaceAllStringFunc(text, func(url string) string {
 		name, _, _ := strings.Cut(strings.TrimPrefix(url, `"http://`), ":")
 		if urls[name] == "" {
 			upstream := harness.StartUpstream(t)
-			upstream.Handle(exampleUpstream(name, requests))
+			upstream.Handle(exampleUpstream(name, example.forwarded))
 			urls[name] = upstream.URL
 		}
 		return `"` + urls[name]
 	})
+
 	httpPort := testutil.Ports(t, 1)[0]
 	replace(`acme: .*`, "{"+certificate+"}")
 	replace(`http_port: \d+`, fmt.Sprint("http_port: ", httpPort))
 	replace(`(?m)^  port: \d+`, "  port: 0\n  host: 127.0.0.1\n  drain_delay_ms: 0")
 	replace(`\{port: \d+`, "{port: 0, host: 127.0.0.1, drain_delay_ms: 0")
 	replace(`(?m)^    forward_auth:$`, "$0\n      timeout_ms: 60000") // the default is too short for a busy machine
-	n := harness.Start(t, text+"admin: {port: 0}\n")
-	mainURL := "http://" + n.Addr
+	node := harness.Start(t, text+"admin: {port: 0}\n")
+
+	example.plainURL = "http://" + testutil.Loopback(httpPort)
+	example.mainURL = "http://" + node.Addr
 	if cfg.Server.HTTPPort != 0 {
-		mainURL = "https://" + n.Addr
+		example.mainURL = "https://" + node.Addr
+	}
+	return example
+}
+
+// send sends the request of an [exampleCase]. It follows no redirect.
+func (e runningExample) send(t *testing.T, request string, headers []string) harness.Response {
+	t.Helper()
+	method, target, _ := strings.Cut(request, " ")
+	url := e.mainURL + target
+	if path, isPlain := strings.CutPrefix(target, "http://a.example"); isPlain {
+		url = e.plainURL + path
+	}
+
+	req := testutil.Must(http.NewRequestWithContext(t.Context(), method, url, nil))
+	req.Host = "a.example"
+	for _, line := range headers {
+		name, value, _ := strings.Cut(line, ": ")
+		req.Header.Add(name, value)
 	}
 
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
-	for _, c := range cases {
-		t.Run(testutil.CaseName(c.request), func(t *testing.T) {
-			method, target, _ := strings.Cut(c.request, " ")
-			url := mainURL + target
-			if path, isPlain := strings.CutPrefix(target, "http://a.example"); isPlain {
-				url = "http://" + testutil.Loopback(httpPort) + path
-			}
-			req, err := http.NewRequestWithContext(t.Context(), method, url, nil)
-			if err != nil {
-				t.Fatal(err)
-			}
-			req.Host = "a.example"
-			for line := range strings.Lines(c.headers) {
-				name, value, _ := strings.Cut(strings.TrimSpace(line), ": ")
-				req.Header.Add(name, value)
-			}
-			resp, err := transport.RoundTrip(req)
-			if err != nil {
-				t.Fatalf("%s: %v", c.request, err)
-			}
-			body, _ := io.ReadAll(resp.Body)
-			_ = resp.Body.Close()
-			got := fmt.Sprintf("< %d\n%s< %.80s\n", resp.StatusCode, headerLines("< ", resp.Header), body)
-			select {
-			case request := <-requests:
-				got = request + got
-				if strings.HasPrefix(c.want, "< ") {
-					t.Errorf("%s has reached an upstream:\n%s", c.request, got)
-				}
-			default:
-			}
-			for want := range strings.SplitSeq(c.want, "\n") {
-				if !hasLine(got, want) {
-					t.Errorf("%s with %q: want %q, got\n%s", c.request, c.headers, want, got)
-				}
-			}
-		})
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		t.Fatalf("%s: %v", request, err)
 	}
+	defer resp.Body.Close()
+	body, _ := io.ReadAll(resp.Body)
+	return harness.Response{Status: resp.StatusCode, Header: resp.Header, Body: string(body)}
 }
 
-// hasLine reports whether a text fulfils a line of [exampleCase.want]. A * at its end stands for any text.
-func hasLine(text, want string) bool {
-	if absent, isNegated := strings.CutPrefix(want, "!"); isNegated {
-		return !strings.Contains(text, absent)
-	}
-	return strings.Contains("\n"+text, "\n"+strings.TrimSuffix(want+"\n", "*\n"))
-}
-
-// exampleUpstream reports each request. Its response has a cookie and enough text to be compressed.
-func exampleUpstream(name string, requests chan<- string) http.HandlerFunc {
+// exampleUpstream reports each request. Its response has the cookie id=1 and enough text to be compressed. It redirects
+// /moved to /new, and acts as an authorization service that signs the URI for /media-auth/.
+func exampleUpstream(name string, forwarded chan<- forwardedRequest) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/media-auth/") {
 			w.Header().Set("Authorization", "signed "+r.Header.Get("X-Forwarded-Uri"))
 			return
 		}
-		requests <- fmt.Sprintf("%s %s\n> Host: %s\n%s", name, r.RequestURI, r.Host, headerLines("> ", r.Header))
+
+		headers := append(headerLines(r.Header), "Host: "+r.Host)
+		forwarded <- forwardedRequest{upstream: name, uri: r.RequestURI, headers: headers}
+
 		w.Header().Set("Set-Cookie", "id=1")
 		if r.URL.Path == "/moved" {
 			http.Redirect(w, r, "/new", http.StatusFound)
@@ -265,11 +532,12 @@ func exampleUpstream(name string, requests chan<- string) http.HandlerFunc {
 	}
 }
 
-func headerLines(prefix string, h http.Header) string {
+// headerLines returns a line such as "Vary: Cookie, Origin" for each header.
+func headerLines(headers http.Header) []string {
 	var lines []string
-	for name, values := range h {
-		lines = append(lines, prefix+name+": "+strings.Join(values, ", ")+"\n")
+	for name, values := range headers {
+		lines = append(lines, name+": "+strings.Join(values, ", "))
 	}
 	slices.Sort(lines)
-	return strings.Join(lines, "")
+	return lines
 }

@@ -7,16 +7,18 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
+// An upstream may read /Reports or /reports/ as /reports, although the request has matched the broader route. That is
+// refused with a 400 if the narrower route has a rule that the request would avoid, and served otherwise.
 func TestSpellingIsRefusedOnlyIfItAvoidsSomething(t *testing.T) {
 	t.Parallel()
 	type statuses map[string]int // by path
 	f := func(name, routes string, want statuses) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			n, _ := nodetest.Start(t, `defaults: {upstream: "${UPSTREAM}"}`+"\nroutes: ["+routes+"]")
+			node, _ := nodetest.Start(t, `defaults: {upstream: "${UPSTREAM}"}`+routes)
 
 			for path, status := range want {
-				if got := n.Get(path).Status; got != status {
+				if got := node.Get(path).Status; got != status {
 					t.Errorf("%s: got %d, want %d", path, got, status)
 				}
 			}
@@ -24,6 +26,7 @@ func TestSpellingIsRefusedOnlyIfItAvoidsSomething(t *testing.T) {
 	}
 
 	// Each case has the keys in which /reports differs from /*.
+
 	for keys, status := range map[string]int{
 		`timeout_ms: 60000`: 200,
 		`name: reports, methods: [GET], hosts: [127.0.0.1]`: 200,
@@ -51,52 +54,98 @@ func TestSpellingIsRefusedOnlyIfItAvoidsSomething(t *testing.T) {
 		`redirect: /login`:                          400,
 	} {
 		name, _, _ := strings.Cut(keys, ":")
-		f(name, `{path: /*}, {path: /reports, `+keys+`}`,
-			statuses{"/reports/": status, "/Reports": status, "//reports": status, "/reports;a=b": status})
+		f(name, `
+routes:
+  - {path: /*}
+  - {path: /reports, `+keys+`}
+`, statuses{"/reports/": status, "/Reports": status, "//reports": status, "/reports;a=b": status})
 	}
 
-	f("a parameter",
-		`{path: /users/me}, {path: "/users/:name"}, {path: /*}`,
-		statuses{"/users/Me": 200, "/users/ann/": 200, "/users/a%2Fb": 200})
-	f("equal rules",
-		`&all {path: /*, auth_required: true, rate_limit: {rps: 9}, request_headers: {set: {X-A: b}}},
-		{<<: *all, path: /reports, timeout_ms: 60000}, {<<: *all, path: /admin, require: {scope: admin}}`,
-		statuses{"/reports/": 401, "/admin/": 400})
+	f("a parameter", `
+routes:
+  - {path: /users/me}
+  - {path: "/users/:name"}
+  - {path: /*}
+`, statuses{"/users/Me": 200, "/users/ann/": 200, "/users/a%2Fb": 200})
+
+	f("equal rules", `
+routes:
+  - &all {path: /*, auth_required: true, rate_limit: {rps: 9}, request_headers: {set: {X-A: b}}}
+  - {<<: *all, path: /reports, timeout_ms: 60000}
+  - {<<: *all, path: /admin, require: {scope: admin}}
+`, statuses{"/reports/": 401, "/admin/": 400})
+
+	// With equal keys, the spelling matters only if each route has its own counts or decisions.
 	for keys, status := range map[string]int{
 		`rate_limit: {name: calls, quota: 9, per: month}`:           200,
 		`rate_limit: {quota: 9, per: month}`:                        400,
 		`rate_limit: {rate: 9, per: hour, cost_from: "status:401"}`: 400,
 		`forward_auth: {url: "http://127.0.0.1:1"}`:                 400,
 	} {
-		f("equal keys",
-			`&all {path: /*, `+keys+`}, {<<: *all, path: /reports}`,
-			statuses{"/reports/": status, "/REPORTS": status})
+		f("equal keys", `
+routes:
+  - &all {path: /*, `+keys+`}
+  - {<<: *all, path: /reports}
+`, statuses{"/reports/": status, "/REPORTS": status})
 	}
-	f("a guard around both routes",
-		`{path: /*, auth_required: true}, {path: /public/*}, {path: /public/reports}`,
-		statuses{"/public/reports/": 200})
-	f("a guard between both routes",
-		`{path: /*}, {path: /admin/*, auth_required: true}, {path: [/admin, /admin/public/*]}`,
-		statuses{"/admin/public/x": 200, "/ADMIN/": 400, "//admin/PUBLIC/x": 400, "/admin%2FPUBLIC/x": 400})
-	f("a guard that differs by a slash",
-		`{path: /*}, {path: /a/}, {path: /a, auth_required: true}`,
-		statuses{"/a/": 200, "/a%2F": 400, "/A/": 400})
-	f("a guard in another reading",
-		`{path: /*}, {path: /reports/*}, {path: /admin, auth_required: true}`,
-		statuses{"//reports/x": 200, "//reports/admin": 400})
-	f("a variant with a rule",
-		`{path: /*}, {path: /reports}, {path: /reports, query: {all: "*"}, rate_limit: {rps: 9}}`,
-		statuses{"/reports/": 200, "/reports/?all=1": 400})
-	f("a variant of a route with a rule",
-		`{path: /*}, {path: /reports, cors: {allow_origins: ["*"]}}, {path: /reports, query: {all: "*"}}`,
-		statuses{"/reports/?all=1": 400})
-	f("a page that must not be compressed",
-		`{path: /*, compress: true}, {path: /account}`,
-		statuses{"/account/": 400})
-	f("one rewrite for different patterns",
-		`{path: "/v/:id", rewrite: "/users/:id"}, {path: "/v/:id/:slug", rewrite: "/users/:id"}`,
-		statuses{"/v/7/ann": 200, "/v/7%2Fpassword": 400})
-	f("the bucket of an unrelated route",
-		`{path: /a/*, rate_limit: {rps: 9}}, {path: /b/*, rate_limit: {rps: 9}}`,
-		statuses{"/a/%252e%252e/b/x": 400})
+
+	f("a guard around both routes", `
+routes:
+  - {path: /*, auth_required: true}
+  - {path: /public/*}
+  - {path: /public/reports}
+`, statuses{"/public/reports/": 200})
+
+	f("a guard between both routes", `
+routes:
+  - {path: /*}
+  - {path: /admin/*, auth_required: true}
+  - {path: [/admin, /admin/public/*]}
+`, statuses{"/admin/public/x": 200, "/ADMIN/": 400, "//admin/PUBLIC/x": 400, "/admin%2FPUBLIC/x": 400})
+
+	f("a guard that differs by a slash", `
+routes:
+  - {path: /*}
+  - {path: /a/}
+  - {path: /a, auth_required: true}
+`, statuses{"/a/": 200, "/a%2F": 400, "/A/": 400})
+
+	f("a guard in another reading", `
+routes:
+  - {path: /*}
+  - {path: /reports/*}
+  - {path: /admin, auth_required: true}
+`, statuses{"//reports/x": 200, "//reports/admin": 400})
+
+	f("a variant with a rule", `
+routes:
+  - {path: /*}
+  - {path: /reports}
+  - {path: /reports, query: {all: "*"}, rate_limit: {rps: 9}}
+`, statuses{"/reports/": 200, "/reports/?all=1": 400})
+
+	f("a variant of a route with a rule", `
+routes:
+  - {path: /*}
+  - {path: /reports, cors: {allow_origins: ["*"]}}
+  - {path: /reports, query: {all: "*"}}
+`, statuses{"/reports/?all=1": 400})
+
+	f("a page that must not be compressed", `
+routes:
+  - {path: /*, compress: true}
+  - {path: /account}
+`, statuses{"/account/": 400})
+
+	f("one rewrite for different patterns", `
+routes:
+  - {path: "/v/:id", rewrite: "/users/:id"}
+  - {path: "/v/:id/:slug", rewrite: "/users/:id"}
+`, statuses{"/v/7/ann": 200, "/v/7%2Fpassword": 400})
+
+	f("the bucket of an unrelated route", `
+routes:
+  - {path: /a/*, rate_limit: {rps: 9}}
+  - {path: /b/*, rate_limit: {rps: 9}}
+`, statuses{"/a/%252e%252e/b/x": 400})
 }

@@ -10,133 +10,217 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-// Each case has some routes beside an open /* to the same upstream.
+// A guard is a route that restricts access. A near miss is another spelling (400) or another method (405) that would
+// reach the guarded resource through the open route /* to the same upstream. It is rejected, unless it has a route of
+// its own.
 func TestGuardCoversItsNearMisses(t *testing.T) {
 	t.Parallel()
 	type statuses map[string]int // by method and path
 	f := func(name, routes string, want statuses) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			n, _ := nodetest.Start(t, `defaults: {upstream: "${UPSTREAM}"}`+"\nroutes: [{path: /*}, "+routes+"]")
+			node, _ := nodetest.Start(t, `defaults: {upstream: "${UPSTREAM}"}`+routes)
 
 			for request, status := range want {
 				method, path, _ := strings.Cut(request, " ")
-				if got := harness.Request(t, method, n.URL(path), "").Status; got != status {
+				if got := harness.Request(t, method, node.URL(path), "").Status; got != status {
 					t.Errorf("%s: got %d, want %d", request, got, status)
 				}
 			}
 		})
 	}
-	const lockout = `rate_limit: {key_by: ip, rate: 3, per: hour, cost_from: "status:401"}`
 
-	f("unrelated pairs",
-		`{path: [/admin/*, /export], auth_required: true}, {path: /login, methods: [POST], `+lockout+`},
-		{path: /search, rate_limit: {rps: 9}},
-		{path: /faq}, {path: /FAQ, redirect: /faq}, {path: /blog/}, {path: /blog, redirect: /blog/}`,
-		statuses{
-			"GET /ADMIN/x": 400,
-			"GET /export/": 400,
-			"POST /LOGIN":  400,
-			"POST /login/": 400,
-			"GET /Search":  400,
-			"GET /faq":     200,
-			"GET /FAQ":     308,
-			"GET /blog/":   200,
-			"GET /blog":    308,
-		})
-	f("a pair for another host",
-		`{path: /admin/*, auth_required: true}, {path: /faq, hosts: [h]}, {path: /FAQ, hosts: [h], redirect: /faq}`,
-		statuses{"GET /ADMIN/x": 400, "GET /Faq": 200})
-	f("a pair with routes below it",
-		`{path: /faq/*}, {path: /faq/new}, {path: /FAQ/*, redirect: /faq/*}`,
-		statuses{"GET /FAQ/new": 308, "GET /faq/new": 200})
-	f("a pair with neighbors",
-		`{path: "/u/:id"}, {path: "/u/:id/"}, {path: /u/me}, {path: /u/root, auth_required: true}`,
-		statuses{"GET /u/me/": 200, "GET /u/root/": 400})
-	f("a pair with a guard",
-		`{path: /ab/*}, {path: /AB/*, auth_required: true}`,
-		statuses{"GET /ab/x": 200, "GET /AB/x": 401, "GET /Ab/x": 400, "GET /ab/%252e%252e/AB/x": 400})
-	f("a redirect does not hide its guarded twin",
-		`{path: /a, redirect: /a/}, {path: /a/, auth_required: true}, {path: /a/*}`,
-		statuses{"GET /a": 308, "GET /a/": 401, "GET /a/;x": 400, "GET /a/x": 200})
+	f("unrelated pairs", `
+routes:
+  - {path: /*}
+  - {path: [/admin/*, /export], auth_required: true}
+  - {path: /login, methods: [POST], rate_limit: {key_by: ip, rate: 3, per: hour, cost_from: "status:401"}}
+  - {path: /search, rate_limit: {rps: 9}}
+  - {path: /faq}
+  - {path: /FAQ, redirect: /faq}
+  - {path: /blog/}
+  - {path: /blog, redirect: /blog/}
+`, statuses{
+		"GET /ADMIN/x": 400,
+		"GET /export/": 400,
+		"POST /LOGIN":  400,
+		"POST /login/": 400,
+		"GET /Search":  400,
+		"GET /faq":     200,
+		"GET /FAQ":     308,
+		"GET /blog/":   200,
+		"GET /blog":    308,
+	})
 
-	f("a slash",
-		`{path: /login, `+lockout+`}, {path: /export, respond: {status: 403}}, {path: /search, rate_limit: {rps: 9}},
-		{path: /open}, {path: [/login/*, /export/*, /search/*, /open/*]}`,
-		statuses{"POST /login/": 400, "GET /export/": 400, "GET /search/": 400, "GET /open/": 200, "GET /login/x": 200})
-	f("a slash with equal limits",
-		`{path: /a, rate_limit: {rps: 9}}, {path: /a/*, rate_limit: {rps: 9}}`,
-		statuses{"GET /a/": 200})
+	f("a pair for another host", `
+routes:
+  - {path: /*}
+  - {path: /admin/*, auth_required: true}
+  - {path: /faq, hosts: [h]}
+  - {path: /FAQ, hosts: [h], redirect: /faq}
+`, statuses{"GET /ADMIN/x": 400, "GET /Faq": 200})
 
-	f("what follows a file name",
-		`{path: [/admin.php, /cgi/*.pl], auth_required: true}, {path: /hidden.php, respond: {status: 404}},
-		{path: /login.php, methods: [POST], `+lockout+`}, {path: /admin.php/logo}`,
-		statuses{
-			"GET /admin.php/y":    400,
-			"GET /ADMIN.PHP/y/z":  400,
-			"GET /admin.php%2Fy":  400,
-			"GET /cgi/a.pl/y":     400,
-			"GET /hidden.php/y":   400,
-			"POST /login.php/y":   400,
-			"GET /login.php/y":    200,
-			"GET /admin.php/logo": 200,
-		})
-	f("what follows another name",
-		`{path: [/admin, /v1.0, "/users/:name"], auth_required: true}`,
-		statuses{"GET /admin/y": 200, "GET /v1.0/y": 200, "GET /users/john.doe/avatar": 200})
-	f("a route for what follows",
-		`{path: /a.php, auth_required: true}, {path: /a.php/*}`,
-		statuses{"GET /a.php/y": 200})
+	f("a pair with routes below it", `
+routes:
+  - {path: /*}
+  - {path: /faq/*}
+  - {path: /faq/new}
+  - {path: /FAQ/*, redirect: /faq/*}
+`, statuses{"GET /FAQ/new": 308, "GET /faq/new": 200})
 
-	f("other methods",
-		`{path: [/admin/*, /a.php], methods: [GET, POST], auth_required: true}, {path: /admin/*, methods: [PUT]},
-		{path: /admin/hook, methods: [PATCH]}, {path: /admin/logo, methods: [GET]}`,
-		statuses{
-			"PATCH /admin/x":     405,
-			"OPTIONS /admin/x":   405,
-			"FOO /admin":         405,
-			"FOO /ADMIN/x":       405,
-			"FOO //admin/x":      405,
-			"FOO /a.php":         405,
-			"FOO /a.php/y":       400,
-			"DELETE /admin/logo": 405,
-			"HEAD /admin/x":      401,
-			"PUT /admin/x":       200,
-			"PATCH /admin/hook":  200,
-			"GET /admin/logo":    200,
-			"PATCH /other":       200,
-		})
-	f("other methods of a refusal, a lockout and a rate limit",
-		`{path: /a, methods: [GET], respond: {status: 404}}, {path: /b, methods: [GET], `+lockout+`},
-		{path: /c, methods: [GET], rate_limit: {rps: 9}}`,
-		statuses{"POST /a": 405, "POST /b": 405, "POST /c": 200})
-	f("other methods of a guard with hosts",
-		`{path: /*, hosts: [127.0.0.1], methods: [GET], auth_required: true}, {path: /hook, methods: [POST]}`,
-		statuses{"POST /a": 405, "POST /hook": 200})
-	f("other methods with allow_ambiguous_path",
-		`{path: /a/admin, methods: [GET], auth_required: true}, {path: /a/*, allow_ambiguous_path: true}`,
-		statuses{"POST /a/admin": 405, "GET /a/ADMIN": 200})
-	f("public GET, protected POST",
-		`{path: /a/*, methods: [POST], auth_required: true},
-		{path: /b/items, methods: [GET], auth_optional: true}, {path: /b/*, auth_required: true}`,
-		statuses{"GET /a/x": 200, "POST /a/x": 401, "GET /b/items": 200, "POST /b/items": 401})
-	f("a broader route with more or fewer rules",
-		`{path: /a/x, methods: [GET], auth_required: true}, {path: /a/*, auth_required: true, require: {scope: s}},
-		{path: /b/x, methods: [GET], auth_required: true, require: {scope: s}}, {path: /b/*, auth_required: true}`,
-		statuses{"POST /a/x": 401, "POST /b/x": 405})
-	f("a broader route with more or other scopes",
-		`{path: [/a/x, /b/x], methods: [GET], auth_required: true, require: {scope: admin}},
-		{path: /a/*, auth_required: true, require: {scope: admin write}}, {path: /b/*, auth_required: true, require: {scope: user}}`,
-		statuses{"POST /a/x": 401, "POST /b/x": 405})
-	f("another upstream",
-		`{path: /a.php, methods: [GET], auth_required: true, upstream: "http://127.0.0.1:1"}`,
-		statuses{"POST /a.php": 200, "GET /a.php/y": 200})
+	f("a pair with neighbors", `
+routes:
+  - {path: /*}
+  - {path: "/u/:id"}
+  - {path: "/u/:id/"}
+  - {path: /u/me}
+  - {path: /u/root, auth_required: true}
+`, statuses{"GET /u/me/": 200, "GET /u/root/": 400})
+
+	f("a pair with a guard", `
+routes:
+  - {path: /*}
+  - {path: /ab/*}
+  - {path: /AB/*, auth_required: true}
+`, statuses{"GET /ab/x": 200, "GET /AB/x": 401, "GET /Ab/x": 400, "GET /ab/%252e%252e/AB/x": 400})
+
+	f("a redirect does not hide its guarded twin", `
+routes:
+  - {path: /*}
+  - {path: /a, redirect: /a/}
+  - {path: /a/, auth_required: true}
+  - {path: /a/*}
+`, statuses{"GET /a": 308, "GET /a/": 401, "GET /a/;x": 400, "GET /a/x": 200})
+
+	f("a slash", `
+routes:
+  - {path: /*}
+  - {path: /login, rate_limit: {key_by: ip, rate: 3, per: hour, cost_from: "status:401"}}
+  - {path: /export, respond: {status: 403}}
+  - {path: /search, rate_limit: {rps: 9}}
+  - {path: /open}
+  - {path: [/login/*, /export/*, /search/*, /open/*]}
+`, statuses{"POST /login/": 400, "GET /export/": 400, "GET /search/": 400, "GET /open/": 200, "GET /login/x": 200})
+
+	f("a slash with equal limits", `
+routes:
+  - {path: /*}
+  - {path: /a, rate_limit: {rps: 9}}
+  - {path: /a/*, rate_limit: {rps: 9}}
+`, statuses{"GET /a/": 200})
+
+	f("what follows a file name", `
+routes:
+  - {path: /*}
+  - {path: [/admin.php, /cgi/*.pl], auth_required: true}
+  - {path: /hidden.php, respond: {status: 404}}
+  - {path: /login.php, methods: [POST], rate_limit: {key_by: ip, rate: 3, per: hour, cost_from: "status:401"}}
+  - {path: /admin.php/logo}
+`, statuses{
+		"GET /admin.php/y":    400,
+		"GET /ADMIN.PHP/y/z":  400,
+		"GET /admin.php%2Fy":  400,
+		"GET /cgi/a.pl/y":     400,
+		"GET /hidden.php/y":   400,
+		"POST /login.php/y":   400,
+		"GET /login.php/y":    200,
+		"GET /admin.php/logo": 200,
+	})
+
+	f("what follows another name", `
+routes:
+  - {path: /*}
+  - {path: [/admin, /v1.0, "/users/:name"], auth_required: true}
+`, statuses{"GET /admin/y": 200, "GET /v1.0/y": 200, "GET /users/john.doe/avatar": 200})
+
+	f("a route for what follows", `
+routes:
+  - {path: /*}
+  - {path: /a.php, auth_required: true}
+  - {path: /a.php/*}
+`, statuses{"GET /a.php/y": 200})
+
+	f("other methods", `
+routes:
+  - {path: /*}
+  - {path: [/admin/*, /a.php], methods: [GET, POST], auth_required: true}
+  - {path: /admin/*, methods: [PUT]}
+  - {path: /admin/hook, methods: [PATCH]}
+  - {path: /admin/logo, methods: [GET]}
+`, statuses{
+		"PATCH /admin/x":     405,
+		"OPTIONS /admin/x":   405,
+		"FOO /admin":         405,
+		"FOO /ADMIN/x":       405,
+		"FOO //admin/x":      405,
+		"FOO /a.php":         405,
+		"FOO /a.php/y":       400,
+		"DELETE /admin/logo": 405,
+		"HEAD /admin/x":      401,
+		"PUT /admin/x":       200,
+		"PATCH /admin/hook":  200,
+		"GET /admin/logo":    200,
+		"PATCH /other":       200,
+	})
+
+	f("other methods of a refusal, a lockout and a rate limit", `
+routes:
+  - {path: /*}
+  - {path: /a, methods: [GET], respond: {status: 404}}
+  - {path: /b, methods: [GET], rate_limit: {key_by: ip, rate: 3, per: hour, cost_from: "status:401"}}
+  - {path: /c, methods: [GET], rate_limit: {rps: 9}}
+`, statuses{"POST /a": 405, "POST /b": 405, "POST /c": 200})
+
+	f("other methods of a guard with hosts", `
+routes:
+  - {path: /*}
+  - {path: /*, hosts: [127.0.0.1], methods: [GET], auth_required: true}
+  - {path: /hook, methods: [POST]}
+`, statuses{"POST /a": 405, "POST /hook": 200})
+
+	f("other methods with allow_ambiguous_path", `
+routes:
+  - {path: /*}
+  - {path: /a/admin, methods: [GET], auth_required: true}
+  - {path: /a/*, allow_ambiguous_path: true}
+`, statuses{"POST /a/admin": 405, "GET /a/ADMIN": 200})
+
+	f("public GET, protected POST", `
+routes:
+  - {path: /*}
+  - {path: /a/*, methods: [POST], auth_required: true}
+  - {path: /b/items, methods: [GET], auth_optional: true}
+  - {path: /b/*, auth_required: true}
+`, statuses{"GET /a/x": 200, "POST /a/x": 401, "GET /b/items": 200, "POST /b/items": 401})
+
+	f("a broader route with more or fewer rules", `
+routes:
+  - {path: /*}
+  - {path: /a/x, methods: [GET], auth_required: true}
+  - {path: /a/*, auth_required: true, require: {scope: s}}
+  - {path: /b/x, methods: [GET], auth_required: true, require: {scope: s}}
+  - {path: /b/*, auth_required: true}
+`, statuses{"POST /a/x": 401, "POST /b/x": 405})
+
+	f("a broader route with more or other scopes", `
+routes:
+  - {path: /*}
+  - {path: [/a/x, /b/x], methods: [GET], auth_required: true, require: {scope: admin}}
+  - {path: /a/*, auth_required: true, require: {scope: admin write}}
+  - {path: /b/*, auth_required: true, require: {scope: user}}
+`, statuses{"POST /a/x": 401, "POST /b/x": 405})
+
+	f("another upstream", `
+routes:
+  - {path: /*}
+  - {path: /a.php, methods: [GET], auth_required: true, upstream: "http://127.0.0.1:1"}
+`, statuses{"POST /a.php": 200, "GET /a.php/y": 200})
 }
 
 // Anybody can send the headers of a preflight, and PHP runs a script whatever the method is.
 func TestPreflightForAGuardedPathRevealsOnlyCORS(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `routes:
+	node, upstream := nodetest.Start(t, `routes:
   - {path: /*, upstream: "${UPSTREAM}"}
   - {path: /admin/*, upstream: "${UPSTREAM}", methods: [GET, PUT], auth_required: true}
   - {path: /office/*, upstream: "${UPSTREAM}", methods: [GET, PUT], allow: [10.0.0.0/8]}
@@ -151,11 +235,12 @@ func TestPreflightForAGuardedPathRevealsOnlyCORS(t *testing.T) {
 		_, _ = w.Write([]byte(strings.Repeat("secret", 100_000)))
 	})
 	preflight := func(method, path, body string) harness.Response {
-		return harness.Request(t, "OPTIONS", n.URL(path), body,
+		return harness.Request(t, "OPTIONS", node.URL(path), body,
 			"Origin", "https://app.example", "Access-Control-Request-Method", method,
 			"Authorization", "Basic password", "Cookie", "a=password", "X-Code", "password")
 	}
 
+	// The open route forwards the preflight without its query and credentials, and returns only the CORS headers.
 	got := preflight("PUT", "/admin/x?delete=1", "")
 	if got.Status != 200 || got.Header.Get("Access-Control-Allow-Origin") != "https://app.example" {
 		t.Errorf("got %d and %v, want the CORS headers of the upstream", got.Status, got.Header)
@@ -169,6 +254,7 @@ func TestPreflightForAGuardedPathRevealsOnlyCORS(t *testing.T) {
 		t.Errorf("with a body: got %d and %v, want a 405", got.Status, got.Header)
 	}
 
+	// These ask for an unknown method, another spelling, or a route that the client could never use.
 	for _, request := range []string{"FOO /admin/x", "FOO /own/x", "PUT /ADMIN/x", "PUT /office/x", "PUT /hidden/x"} {
 		method, path, _ := strings.Cut(request, " ")
 		if got := preflight(method, path, "").Status; got != 405 {

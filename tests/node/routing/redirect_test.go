@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -8,9 +9,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestRedirectsOfRoutes(t *testing.T) {
+func TestRoutesRedirectOnlyWhereTheyAreMeantTo(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 routes:
   - {path: "/old/:id/*", redirect: "/new/:id/*"}
   - {path: "/root/*", redirect: {to: "/*", status: 302}}
@@ -22,49 +23,60 @@ routes:
   - {path: "/docs2", redirect: /docs2/}
   - {path: "/rabbit/*", strip_prefix: /rabbit, trailing_slash: remove, upstream: "${UPSTREAM}"}
   - {path: "/exact", strip_prefix: /exact, upstream: "${UPSTREAM}"}
-  - {path: "/*", trailing_slash: remove, allow_ambiguous_path: true, upstream: "${UPSTREAM}"}`, `trusted_proxies: [127.0.0.1]`)
-	f := func(request, header string, status int, location string) {
+  - {path: "/*", trailing_slash: remove, allow_ambiguous_path: true, upstream: "${UPSTREAM}"}
+`, `trusted_proxies: [127.0.0.1]`)
+
+	f := func(request string, wantStatus int, wantLocation string, headerLines ...string) {
 		t.Helper()
-		t.Run(testutil.CaseName(request, header, location), func(t *testing.T) {
+		t.Run(testutil.CaseName(request, headerLines), func(t *testing.T) {
 			t.Helper()
-			got := harness.RequestRaw(t, n.Addr, request+" HTTP/1.1\r\nHost: a.example\r\n"+header+"\r\n")
-			if got.Status != status || got.Header.Get("Location") != location {
-				t.Errorf("%s with %q: got %d %q, want %d %q", request, header, got.Status, got.Header.Get("Location"), status, location)
-			}
+			lines := append([]string{request + " HTTP/1.1", "Host: a.example"}, headerLines...)
+
+			resp := harness.RequestRaw(t, node.Addr, strings.Join(lines, "\r\n")+"\r\n\r\n")
+
+			checkStatus(t, request, resp, wantStatus)
+			checkHeaders(t, request, resp.Header, headerValues{"Location": wantLocation})
 		})
 	}
-	const browser, prefix = "Accept: text/html,*/*;q=0.8\r\n", "X-Forwarded-Prefix: /p\r\n"
-	f("POST /old/7/a%20b?x=%7Bip%7D&x", "", 308, "/new/7/a%20b?x=%7Bip%7D&x")
-	f("GET /old/7", prefix, 308, "/p/new/7")
-	f("GET /www/a?b", "", 308, "https://www.a.example/www/a?b")
-	f("GET /away/a?from=1&b=2", prefix+"X-Lang: a&b\r\n", 308, "https://b.example/v2/a?lang=a%26b&b=2#top")
-	f("GET /login?a=1", "", 308, "/in?next=%2Flogin%3Fa%3D1&a=1")
-	f("GET /private", "", 401, "")
+	const browser, prefix = "Accept: text/html,*/*;q=0.8", "X-Forwarded-Prefix: /p"
 
-	// None of them leads to another site.
-	f("GET /root///evil.example", "", 302, "/evil.example")
-	f(`GET /root/\evil.example`, "", 302, "/%5Cevil.example")
-	f("GET /go?b=evil.example", "", 308, "/evil.example")
-	f("GET /go?a=/evil.example&b=%09", "", 308, "/%2Fevil.example/%09")
-	f("GET //evil.example/", "", 308, "/evil.example")
+	// The target gets the values of the request, and its query. "from=" removes a parameter.
+	f("POST /old/7/a%20b?x=%7Bip%7D&x", 308, "/new/7/a%20b?x=%7Bip%7D&x")
+	f("GET /old/7", 308, "/p/new/7", prefix)
+	f("GET /www/a?b", 308, "https://www.a.example/www/a?b")
+	f("GET /away/a?from=1&b=2", 308, "https://b.example/v2/a?lang=a%26b&b=2#top", prefix, "X-Lang: a&b")
+	f("GET /login?a=1", 308, "/in?next=%2Flogin%3Fa%3D1&a=1")
+	f("GET /private", 401, "")
 
-	f("GET /a/b//?c", prefix, 308, "/p/a/b?c")
-	f("GET /", "", 200, "")
-	f("GET /docs2/", "", 200, "")
-	f("GET /rabbit/a/", "", 308, "/rabbit/a")
-	f("GET /rabbit/", browser, 200, "")
-	f("GET /rabbit?a=b", browser, 308, "/rabbit/?a=b")
-	f("GET /rabbit", "Accept: */*\r\n", 200, "")
-	f("POST /rabbit", browser, 200, "")
-	f("GET /exact", browser, 200, "")
+	// None of these leads to another site.
+	f("GET /root///evil.example", 302, "/evil.example")
+	f(`GET /root/\evil.example`, 302, "/%5Cevil.example")
+	f("GET /go?b=evil.example", 308, "/evil.example")
+	f("GET /go?a=/evil.example&b=%09", 308, "/%2Fevil.example/%09")
+	f("GET //evil.example/", 308, "/evil.example")
+
+	// trailing_slash: remove leaves a root alone, and causes no loop with another redirect.
+	f("GET /a/b//?c", 308, "/p/a/b?c", prefix)
+	f("GET /rabbit/a/", 308, "/rabbit/a")
+	f("GET /", 200, "")
+	f("GET /rabbit/", 200, "", browser)
+	f("GET /docs2/", 200, "")
+
+	// Only a browser that gets the root of a stripped prefix needs the slash, for relative links.
+	f("GET /rabbit?a=b", 308, "/rabbit/?a=b", browser)
+	f("GET /rabbit", 200, "", "Accept: */*")
+	f("POST /rabbit", 200, "", browser)
+	f("GET /exact", 200, "", browser)
 }
 
+// The parameters of a rewrite come first, and replace the client's in any spelling. "debug=" only removes one.
 func TestRewriteChangesTheQuery(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 routes:
   - {path: "/users/:id/*", rewrite: "/user?id=:id&rest=*&debug=&by={header:X-By}", upstream: "${UPSTREAM}"}
   - {path: "/api/*", strip_prefix: /api, rewrite: "?v=2&pretty", upstream: "${UPSTREAM}"}`)
+
 	for path, want := range map[string]string{
 		"/users/7/a/b?x=%41&debug=1":                    "/user?id=7&rest=a%2Fb&x=%41",
 		"/users/7&admin=1+%20":                          "/user?id=7%26admin%3D1%2B+&rest=",
@@ -72,7 +84,7 @@ routes:
 		"/api/a?v=1&b":                                  "/a?v=2&pretty&b",
 	} {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			if got := nodetest.Received(t, n.For(t).Get(path)).URI; got != want {
+			if got := nodetest.Received(t, node.For(t).Get(path)).URI; got != want {
 				t.Errorf("%s: the upstream got %s, want %s", path, got, want)
 			}
 		})

@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -12,37 +13,38 @@ import (
 
 func TestHostsHaveTheirOwnRoutesAndLimits(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 routes:
   - {path: "/x", upstream: "${UPSTREAM}", hosts: ["a.example"], rate_limit: {rate: 1, per: day, burst: 1, key_by: ip}}
   - {path: "/x", upstream: "${UPSTREAM}", hosts: ["*.b.example"], rate_limit: {rate: 1, per: day, burst: 1, key_by: ip}}
 `)
 	expect := func(host string, want int) {
 		t.Helper()
-		if got := harness.RequestRaw(t, n.Addr, "GET /x HTTP/1.1\r\nHost: "+host+"\r\n\r\n").Status; got != want {
+		if got := harness.RequestRaw(t, node.Addr, "GET /x HTTP/1.1\r\nHost: "+host+"\r\n\r\n").Status; got != want {
 			t.Errorf("%s: status %d, want %d", host, got, want)
 		}
 	}
+
+	// Each route admits one request, for all its hosts together. The case and the port do not matter.
 	expect("a.example", 200)
 	expect("A.example:8080", 429)
 	expect("x.b.example", 200)
 	expect("y.b.example", 429)
 	expect("b.example", 404)
-	if n.Metrics().Sum("http_requests_total", `route="a.example/x"`) == 0 {
+
+	if node.Metrics().Sum("http_requests_total", `route="a.example/x"`) == 0 {
 		t.Error("/metrics does not name the host of a route")
 	}
 }
 
-// oneRoute returns a route with further keys.
-func oneRoute(keys ...string) string {
-	return `routes: [{path: "/x/:id/*", upstream: "${UPSTREAM}", ` + strings.Join(keys, ", ") + "}]"
-}
-
 func TestRewrite(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, oneRoute(`rewrite: "/v2/:id/of/*"`))
-	if got := nodetest.Received(t, n.Get("/x/7/a%20b/?q=%2F")).URI; got != "/v2/7/of/a%20b/?q=%2F" {
-		t.Errorf("the upstream received %s", got)
+	node, _ := nodetest.Start(t, `routes: [{path: "/x/:id/*", upstream: "${UPSTREAM}", rewrite: "/v2/:id/of/*"}]`)
+
+	resp := node.Get("/x/7/a%20b/?q=%2F")
+
+	if got, want := nodetest.Received(t, resp).URI, "/v2/7/of/a%20b/?q=%2F"; got != want {
+		t.Errorf("the upstream received %s, want %s", got, want)
 	}
 }
 
@@ -52,163 +54,190 @@ func TestRedirects(t *testing.T) {
 	redirect := func(w http.ResponseWriter, r *http.Request) {
 		http.Redirect(w, r, "http://"+r.Host+"/v2/login", http.StatusFound)
 	}
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 routes:
   - {path: "/shop/*", rewrite: "/v2/*", upstream: "${UPSTREAM}"}
-  - {path: "/private", upstream: "${UPSTREAM}", forward_auth: {url: "`+nodetest.StartAuthService(t, redirect)+`/check", timeout_ms: 60000}}
+  - path: /private
+    upstream: "${UPSTREAM}"
+    forward_auth: {url: "`+nodetest.StartAuthService(t, redirect)+`/check", timeout_ms: 60000}
 `, "trusted_proxies: [127.0.0.1]")
 	upstream.Handle(redirect)
+
 	f := func(path, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
 			t.Helper()
-			resp := n.For(t).Get(path, "X-Forwarded-Proto", "https", "X-Forwarded-Host", "public.example", "X-Forwarded-Prefix", "/eu")
+			resp := node.For(t).Get(path,
+				"X-Forwarded-Proto", "https", "X-Forwarded-Host", "public.example", "X-Forwarded-Prefix", "/eu")
 			if got := resp.Header.Get("Location"); resp.Status != http.StatusFound || got != want {
 				t.Errorf("%s: got status %d and %q, want 302 and %q", path, resp.Status, got, want)
 			}
 		})
 	}
+
+	// The location loses its host, and gets the proxy's prefix. A route's rewrite is reversed.
 	f("/shop/basket", "/eu/shop/login")
 	f("/private", "/eu/v2/login")
 }
 
 func TestPreserveHost(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, oneRoute(`preserve_host: true`))
-	if got := nodetest.Received(t, harness.RequestRaw(t, n.Addr, "GET /x/1 HTTP/1.1\r\nHost: Shop.example:81\r\n\r\n")).Host; got != "Shop.example:81" {
-		t.Errorf("the upstream received the host %s", got)
+	node, _ := nodetest.Start(t, `routes: [{path: "/x/:id/*", upstream: "${UPSTREAM}", preserve_host: true}]`)
+
+	resp := harness.RequestRaw(t, node.Addr, "GET /x/1 HTTP/1.1\r\nHost: Shop.example:81\r\n\r\n")
+
+	if got, want := nodetest.Received(t, resp).Host, "Shop.example:81"; got != want {
+		t.Errorf("the upstream received the host %s, want %s", got, want)
 	}
 }
 
-// Header rules are applied last, and also to the gateway's own responses.
-func TestHeaderRules(t *testing.T) {
+func TestHeaderRulesApplyLastAndAlsoToErrors(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, oneRoute(
-		`request_headers: {set: {X-Tenant: blue}, remove: [Accept-Encoding]}`,
-		`response_headers: {set: {Strict-Transport-Security: "max-age=1", Content-Type: changed}, add: {Vary: Cookie}, remove: [X-Request-ID]}`,
-		`rate_limit: {rate: 1, per: day, burst: 1, key_by: ip}`))
-	expect := func(status int) harness.Response {
-		t.Helper()
-		resp := n.Get("/x/1", "X-Tenant", "red", "Accept-Encoding", "br")
-		if resp.Status != status {
-			t.Errorf("status %d, want %d", resp.Status, status)
-		}
-		for name, want := range map[string]string{
-			"Strict-Transport-Security": "max-age=1",
-			"Content-Type":              "changed",
-			"Vary":                      "Cookie",
-			"X-Request-Id":              "",
-		} {
-			if got := resp.Header.Get(name); got != want {
-				t.Errorf("%d: %s is %q, want %q", status, name, got, want)
-			}
-		}
-		return resp
+	node, _ := nodetest.Start(t, `
+routes:
+  - path: "/x/:id/*"
+    upstream: "${UPSTREAM}"
+    request_headers: {set: {X-Tenant: blue}, remove: [Accept-Encoding]}
+    response_headers:
+      set: {Strict-Transport-Security: "max-age=1", Content-Type: changed}
+      add: {Vary: Cookie}
+      remove: [X-Request-ID]
+    rate_limit: {rate: 1, per: day, burst: 1, key_by: ip}
+`)
+	want := headerValues{
+		"Strict-Transport-Security": "max-age=1",
+		"Content-Type":              "changed",
+		"Vary":                      "Cookie",
+		"X-Request-ID":              "",
 	}
-	header := http.Header(nodetest.Received(t, expect(200)).Headers)
-	expect(429)
-	if header.Get("X-Tenant") != "blue" || len(header.Values("X-Tenant")) != 1 || header.Get("Accept-Encoding") != "" {
-		t.Errorf("the upstream received %v", header)
-	}
-	if got := n.Get("/health").Header.Get("Strict-Transport-Security"); got != "" {
-		t.Errorf("a built-in endpoint has the header of a route: %q", got)
-	}
+
+	resp := node.Get("/x/1", "X-Tenant", "red", "Accept-Encoding", "br")
+	checkReceived(t, resp, headerValues{"X-Tenant": "blue", "Accept-Encoding": ""})
+	checkHeaders(t, "the upstream's response", resp.Header, want)
+
+	resp = node.Get("/x/1", "X-Tenant", "red", "Accept-Encoding", "br")
+	checkStatus(t, "the second request", resp, 429)
+	checkHeaders(t, "the gateway's own response", resp.Header, want)
+
+	checkHeaders(t, "a built-in endpoint", node.Get("/health").Header, headerValues{"Strict-Transport-Security": ""})
 }
 
-// Behind a trusted proxy, the address is that of the client.
+// The test's client has the address 127.0.0.1.
 func TestAllowAndDeny(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 routes:
-  - {path: "/1", upstream: "${UPSTREAM}", allow: ["127.0.0.0/8"]}
-  - {path: "/2", upstream: "${UPSTREAM}", allow: ["10.0.0.0/8", "::1"]}
-  - {path: "/3", upstream: "${UPSTREAM}", deny: ["127.0.0.1"]}
-  - {path: "/4", upstream: "${UPSTREAM}", deny: ["127.0.0.2"]}
-  - {path: "/5", upstream: "${UPSTREAM}", allow: ["127.0.0.0/8"], deny: ["127.0.0.1/32"]}
+  - {path: /allowed, upstream: "${UPSTREAM}", allow: ["127.0.0.0/8"]}
+  - {path: /not-allowed, upstream: "${UPSTREAM}", allow: ["10.0.0.0/8", "::1"]}
+  - {path: /denied, upstream: "${UPSTREAM}", deny: ["127.0.0.1"]}
+  - {path: /not-denied, upstream: "${UPSTREAM}", deny: ["127.0.0.2"]}
+  - {path: /both, upstream: "${UPSTREAM}", allow: ["127.0.0.0/8"], deny: ["127.0.0.1/32"]}
 `)
-	allowed := 0
-	for path, want := range map[string]int{"/1": 200, "/2": 403, "/3": 403, "/4": 200, "/5": 403} {
-		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			if want == 200 {
-				allowed++
-			}
-			if got := n.For(t).Get(path).Status; got != want {
-				t.Errorf("%s: status %d, want %d", path, got, want)
-			}
-		})
-	}
-	n.Get("/3", "X-Forwarded-For", "10.0.0.1").CheckProblem(t, 403, "address-denied")
-	if got := upstream.Count(); got != allowed {
-		t.Errorf("the upstream received %d requests, want %d", got, allowed)
+
+	for path, want := range map[string]int{
+		"/allowed":     200,
+		"/not-allowed": 403,
+		"/denied":      403,
+		"/not-denied":  200,
+		"/both":        403,
+	} {
+		checkStatus(t, path, node.Get(path), want)
 	}
 
-	n, _ = nodetest.Start(t, `routes: [{path: "/x", upstream: "${UPSTREAM}", deny: ["203.0.113.0/24"]}]`, `trusted_proxies: ["127.0.0.1"]`)
-	for client, want := range map[string]int{"203.0.113.9": 403, "198.51.100.9": 200} {
-		t.Run(client, func(t *testing.T) {
-			if got := n.For(t).Get("/x", "X-Forwarded-For", client).Status; got != want {
-				t.Errorf("%s behind a proxy: status %d, want %d", client, got, want)
-			}
-		})
+	// A client cannot claim another address.
+	node.Get("/denied", "X-Forwarded-For", "10.0.0.1").CheckProblem(t, 403, "address-denied")
+
+	if got := upstream.Count(); got != 2 {
+		t.Errorf("the upstream received %d requests, want the 2 that were admitted", got)
 	}
 }
 
+func TestDenyAppliesToTheClientBehindATrustedProxy(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `routes: [{path: "/x", upstream: "${UPSTREAM}", deny: ["203.0.113.0/24"]}]`,
+		`trusted_proxies: ["127.0.0.1"]`)
+
+	checkStatus(t, "a denied client", node.Get("/x", "X-Forwarded-For", "203.0.113.9"), 403)
+	checkStatus(t, "another client", node.Get("/x", "X-Forwarded-For", "198.51.100.9"), 200)
+}
+
+// A route's CORS policy replaces the global one. A preflight gets that of the route for the method that it asks for.
 func TestCORSPerRoute(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 cors: {allow_origins: ["https://app.example"]}
+defaults: {upstream: "${UPSTREAM}"}
 routes:
-  - {path: "/own", upstream: "${UPSTREAM}", methods: [GET], cors: {allow_origins: ["*"], allow_methods: [GET]}}
-  - {path: "/own", upstream: "${UPSTREAM}", methods: [PUT], cors: {allow_origins: ["https://admin.example"], max_age_s: 5}}
-  - {path: "/off", upstream: "${UPSTREAM}", cors: off}
-  - {path: "/shared", upstream: "${UPSTREAM}"}
+  - {path: /own, methods: [GET], cors: {allow_origins: ["*"], allow_methods: [GET]}}
+  - {path: /own, methods: [PUT], cors: {allow_origins: ["https://admin.example"], max_age_s: 5}}
+  - {path: /off, cors: off}
+  - {path: /shared}
 `)
 	upstream.Handle(allowOwnOrigin)
-	f := func(method, path, origin, preflight, want, maxAge string) {
-		t.Helper()
-		t.Run(testutil.CaseName(method, path, origin, preflight), func(t *testing.T) {
-			t.Helper()
-			headers := []string{"Origin", origin}
-			if preflight != "" {
-				headers = append(headers, "Access-Control-Request-Method", preflight)
-			}
-			header := harness.Request(t, method, n.URL(path), "", headers...).Header
-			if got, age := header.Get("Access-Control-Allow-Origin"), header.Get("Access-Control-Max-Age"); got != want || age != maxAge {
-				t.Errorf("%s %s from %s: allowed %q for %q, want %q for %q", method, path, origin, got, age, want, maxAge)
-			}
+	const app, admin = "https://app.example", "https://admin.example"
+
+	tests := []struct {
+		method      string
+		path        string
+		origin      string
+		isPreflight bool // for the method
+		wantOrigin  string
+		wantMaxAge  string
+	}{
+		{method: "GET", path: "/own", origin: app, wantOrigin: "*"},
+		{method: "GET", path: "/own", origin: app, isPreflight: true, wantOrigin: "*", wantMaxAge: "600"},
+		{method: "PUT", path: "/own", origin: app, isPreflight: true, wantOrigin: ""},
+		{method: "PUT", path: "/own", origin: admin, isPreflight: true, wantOrigin: admin, wantMaxAge: "5"},
+		{method: "PUT", path: "/own", origin: admin, wantOrigin: admin},
+
+		{method: "GET", path: "/shared", origin: app, wantOrigin: app},
+		{method: "GET", path: "/shared", origin: app, isPreflight: true, wantOrigin: app, wantMaxAge: "600"},
+		{method: "GET", path: "/nowhere", origin: app, wantOrigin: app},
+
+		{method: "GET", path: "/off", origin: app, wantOrigin: "https://upstream.example"}, // the upstream's header
+	}
+	for _, test := range tests {
+		method := test.method
+		headers := []string{"Origin", test.origin}
+		if test.isPreflight {
+			method = "OPTIONS"
+			headers = append(headers, "Access-Control-Request-Method", test.method)
+		}
+
+		resp := harness.Request(t, method, node.URL(test.path), "", headers...)
+
+		checkHeaders(t, fmt.Sprintf("%s %s %q", method, test.path, headers), resp.Header, headerValues{
+			"Access-Control-Allow-Origin": test.wantOrigin,
+			"Access-Control-Max-Age":      test.wantMaxAge,
 		})
 	}
-	const app, admin = "https://app.example", "https://admin.example"
-	f("GET", "/own", app, "", "*", "")
-	f("OPTIONS", "/own", app, "GET", "*", "600")
-	f("OPTIONS", "/own", app, "PUT", "", "")
-	f("OPTIONS", "/own", admin, "PUT", admin, "5")
-	f("PUT", "/own", admin, "", admin, "")
-	f("GET", "/shared", app, "", app, "")
-	f("OPTIONS", "/shared", app, "GET", app, "600")
-	f("GET", "/nowhere", app, "", app, "")
-	f("GET", "/off", app, "", "https://upstream.example", "") // the upstream's own header is forwarded
 }
 
-// A request that declares its length is rejected before it is charged.
+// A request that declares its length is rejected before it is charged. A chunked one is charged first.
 func TestBodyLimitOfARoute(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, oneRoute(`max_body_bytes: 10`, `rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}`))
-	expect := func(body string, want int) {
+	node, _ := nodetest.Start(t, `
+routes:
+  - path: "/x/:id/*"
+    upstream: "${UPSTREAM}"
+    max_body_bytes: 10
+    rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}
+`)
+	post := func(rest string, want int) {
 		t.Helper()
-		if got := harness.RequestRaw(t, n.Addr, "POST /x/1 HTTP/1.1\r\nHost: a\r\n"+body).Status; got != want {
-			t.Errorf("%q: status %d, want %d", body, got, want)
-		}
+		checkStatus(t, rest, harness.RequestRaw(t, node.Addr, "POST /x/1 HTTP/1.1\r\nHost: a\r\n"+rest), want)
 	}
-	expect("Content-Length: 11\r\n\r\n12345678901", 413)
-	expect("Transfer-Encoding: chunked\r\n\r\nb\r\n12345678901\r\n0\r\n\r\n", 413)
-	expect("Content-Length: 10\r\n\r\n1234567890", 200)
-	expect("Content-Length: 10\r\n\r\n1234567890", 429)
+
+	post("Content-Length: 11\r\n\r\n12345678901", 413)
+	post("Transfer-Encoding: chunked\r\n\r\nb\r\n12345678901\r\n0\r\n\r\n", 413) // takes the first token
+	post("Content-Length: 10\r\n\r\n1234567890", 200)                            // takes the second
+	post("Content-Length: 10\r\n\r\n1234567890", 429)
 }
 
 // A route with headers replaces the same route for requests that have them.
 func TestRoutesWithHeaders(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 routes:
   - {path: "/a/*", respond: {body: all}}
   - {path: "/a/*", headers: {X-Beta: "1", X-Team: "*"}, respond: {body: beta of a team}}
@@ -219,11 +248,12 @@ routes:
 		t.Helper()
 		t.Run(testutil.CaseName(headers), func(t *testing.T) {
 			t.Helper()
-			if got := n.For(t).Get("/a/1", headers...); got.Body != want {
+			if got := node.For(t).Get("/a/1", headers...); got.Body != want {
 				t.Errorf("%q: got %d %q, want %q", headers, got.Status, got.Body, want)
 			}
 		})
 	}
+
 	f("all")
 	f("all", "X-Beta", "2")
 	f("all", "X-Team", "blue")
@@ -235,7 +265,7 @@ routes:
 // WebDAV, Subversion and GitLab need these requests. They arrive as the client has sent them.
 func TestUnusualMethodsAndPathsAreForwarded(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 routes:
   - {path: "/*", upstream: "${UPSTREAM}", auth_required: false}
   - {path: "/calendar/*", upstream: "${UPSTREAM}", methods: [REPORT], auth_required: false}
@@ -244,19 +274,26 @@ routes:
 		t.Helper()
 		t.Run(testutil.CaseName(method, path), func(t *testing.T) {
 			t.Helper()
-			got := nodetest.Received(t, harness.RequestRaw(t, n.Addr, method+" "+path+" HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody"))
+			request := method + " " + path + " HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody"
+
+			got := nodetest.Received(t, harness.RequestRaw(t, node.Addr, request))
+
 			if got.Method != method || got.URI != path || got.Body != "body" {
 				t.Errorf("%s %s: the upstream received %s %s with %q", method, path, got.Method, got.URI, got.Body)
 			}
 		})
 	}
+
 	for _, method := range []string{"PROPFIND", "MKCOL", "MOVE", "LOCK", "M-SEARCH", "VERSION-CONTROL", "X!Y"} {
 		f(method, "/files/a")
 	}
 	f("REPORT", "/calendar/1")
 	f("GET", "/projects/group%2Fproject/files//a%5Cb%09c/./d")
-	harness.Request(t, "MKCOL", n.URL("/files/a"), "")
-	if metrics := n.MetricsPage().Body; !strings.Contains(metrics, `method="OTHER"`) || strings.Contains(metrics, "MKCOL") {
+
+	// Clients choose the method, so a label for each would let them fill the metrics.
+	harness.Request(t, "MKCOL", node.URL("/files/a"), "")
+	metrics := node.MetricsPage().Body
+	if !strings.Contains(metrics, `method="OTHER"`) || strings.Contains(metrics, "MKCOL") {
 		t.Error("the metrics do not count the unknown methods as one")
 	}
 }
@@ -264,8 +301,10 @@ routes:
 // A client must not bypass access rules by sending a header that selects another route.
 func TestRoutesWithHeadersAreProtected(t *testing.T) {
 	t.Parallel()
-	denying := nodetest.StartAuthService(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
-	n, upstream := nodetest.Start(t, `
+	denying := nodetest.StartAuthService(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusForbidden)
+	})
+	node, upstream := nodetest.Start(t, `
 routes:
   - {path: "/allow", upstream: "${UPSTREAM}", allow: ["10.0.0.0/8"]}
   - {path: "/allow", headers: {X-Beta: "*"}, upstream: "${UPSTREAM}"}
@@ -278,10 +317,11 @@ routes:
   - {path: "/service", upstream: "${UPSTREAM}", forward_auth: {url: "`+denying+`", timeout_ms: 60000}}
   - {path: "/service", headers: {X-Beta: "*"}, upstream: "${UPSTREAM}"}
 `)
+
+	// Alice meets none of the rules of the base routes.
 	for _, path := range []string{"/allow", "/deny", "/require", "/issuers", "/service"} {
-		if got := n.Get(path, "X-Beta", "1", "Authorization", "Bearer "+harness.Token(t, "alice")).Status; got != http.StatusForbidden {
-			t.Errorf("%s: got status %d, want 403", path, got)
-		}
+		resp := node.Get(path, "X-Beta", "1", "Authorization", "Bearer "+harness.Token(t, "alice"))
+		checkStatus(t, path, resp, http.StatusForbidden)
 	}
 	if got := upstream.Count(); got != 0 {
 		t.Errorf("the upstream received %d requests", got)

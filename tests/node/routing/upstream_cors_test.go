@@ -9,39 +9,60 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-// The routes follow "If the upstream does its own CORS" in docs/guides/headers-and-cors.md.
+// The routes follow "If the upstream does its own CORS" in docs/guides/headers-and-cors.md. A preflight has no token,
+// so it needs another route than the protected one.
 func TestUpstreamDoesItsOwnCORS(t *testing.T) {
 	t.Parallel()
-	const (
-		origin    = "https://app.example.com"
-		protected = `{path: "/api/*", upstream: "${UPSTREAM}", methods: [GET, PUT], auth_required: true}`
-		options   = `{path: "/api/*", upstream: "${UPSTREAM}", methods: [OPTIONS]}`
-		broader   = `{path: "/*", upstream: "${UPSTREAM}"}`
-	)
-	preflight := func(n *harness.Node) harness.Response {
-		return harness.Request(t, "OPTIONS", n.URL("/api/a"), "", "Origin", origin, "Access-Control-Request-Method", "PUT")
+	const origin = "https://app.example.com"
+	preflight := func(t *testing.T, node *harness.Node) harness.Response {
+		return harness.Request(t, "OPTIONS", node.URL("/api/a"), "",
+			"Origin", origin, "Access-Control-Request-Method", "PUT")
 	}
+	f := func(name, routes, wantBody string) {
+		t.Run(name, func(t *testing.T) {
+			node, upstream := nodetest.Start(t, routes)
+			upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+				w.Header().Set("Access-Control-Allow-Origin", origin)
+				_, _ = io.WriteString(w, "body")
+			})
 
-	for others, wantBody := range map[string]string{options: "body", options + "," + broader: "body", broader: ""} {
-		n, upstream := nodetest.Start(t, "routes: ["+protected+","+others+"]")
-		upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Access-Control-Allow-Origin", origin)
-			_, _ = io.WriteString(w, "body")
+			resp := preflight(t, node)
+
+			if resp.Status != 200 || resp.Body != wantBody {
+				t.Errorf("the preflight got %d and %q, want 200 and %q", resp.Status, resp.Body, wantBody)
+			}
+			checkHeaders(t, "the preflight", resp.Header, headerValues{"Access-Control-Allow-Origin": origin})
+			checkStatus(t, "a GET without a token", node.Get("/api/a", "Origin", origin), 401)
 		})
-
-		resp := preflight(n)
-		if resp.Status != 200 || resp.Header.Get("Access-Control-Allow-Origin") != origin || resp.Body != wantBody {
-			t.Errorf("%s: got %+v, want the upstream's CORS header and the body %q", others, resp, wantBody)
-		}
-		if got := n.Get("/api/a", "Origin", origin).Status; got != 401 {
-			t.Errorf("%s: got status %d without a token, want 401", others, got)
-		}
 	}
 
-	n, _ := nodetest.Start(t, `routes: [{path: "/api/*", upstream: "${UPSTREAM}", auth_required: true}]`)
-	preflight(n)
-	line := nodetest.WaitForLog(t, n, `"status":401`)
-	if n.Log.Line("methods: [OPTIONS]") == "" {
-		t.Errorf("got no advice in %s", line)
-	}
+	f("a route for OPTIONS", `
+routes:
+  - {path: "/api/*", upstream: "${UPSTREAM}", methods: [GET, PUT], auth_required: true}
+  - {path: "/api/*", upstream: "${UPSTREAM}", methods: [OPTIONS]}
+`, "body")
+
+	f("a route for OPTIONS and a broader one", `
+routes:
+  - {path: "/api/*", upstream: "${UPSTREAM}", methods: [GET, PUT], auth_required: true}
+  - {path: "/api/*", upstream: "${UPSTREAM}", methods: [OPTIONS]}
+  - {path: "/*", upstream: "${UPSTREAM}"}
+`, "body")
+
+	f("only a broader route, which drops the body", `
+routes:
+  - {path: "/api/*", upstream: "${UPSTREAM}", methods: [GET, PUT], auth_required: true}
+  - {path: "/*", upstream: "${UPSTREAM}"}
+`, "")
+
+	t.Run("without another route, the log has advice", func(t *testing.T) {
+		node, _ := nodetest.Start(t, `routes: [{path: "/api/*", upstream: "${UPSTREAM}", auth_required: true}]`)
+
+		preflight(t, node)
+
+		line := nodetest.WaitForLog(t, node, `"status":401`)
+		if node.Log.Line("methods: [OPTIONS]") == "" {
+			t.Errorf("got no advice in %s", line)
+		}
+	})
 }

@@ -4,28 +4,22 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func bearerWith(t *testing.T, user, team string) string {
+// annOfTeam returns an Authorization header with a token of ann that has the claim "team".
+func annOfTeam(t *testing.T, team string) string {
 	t.Helper()
-	return "Bearer " + harness.SignToken(t, "HS256", harness.Secret, map[string]any{
-		"sub":  user,
-		"team": team,
-		"iss":  "api-gateway",
-		"exp":  4_000_000_000,
-	})
+	return nodetest.TokenWith(t, map[string]any{"team": team})
 }
 
 func TestValuesInRequestHeaders(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 routes:
   - path: "/*"
     upstream: "${UPSTREAM}"
@@ -38,17 +32,12 @@ routes:
         X-Copy: "{header:X-User-ID}"
         X-Json: '{"a": {"b": 1}}'
       add: {X-Role: "{claim:team}", Cookie: "team={header:X-In}"}`)
-	check := func(got http.Header, want map[string]string) {
-		t.Helper()
-		for name, value := range want {
-			if all := strings.Join(got.Values(name), "|"); all != value {
-				t.Errorf("%s: got %q, want %q", name, all, value)
-			}
-		}
-	}
-	got := nodetest.Received(t, n.Get("/a?q=x%0D%0AX-Evil:+1", "Authorization", bearerWith(t, "ann", "blue"), "X-In", "{user}", "Cookie", "b=1; c=2"))
-	check(got.Headers, map[string]string{
-		"X-Url":  n.URL("/a?q=x%0D%0AX-Evil:+1"),
+
+	// The placeholders are filled in. A client's value is neither expanded again, nor can it begin another header.
+	resp := node.Get("/a?q=x%0D%0AX-Evil:+1",
+		"Authorization", annOfTeam(t, "blue"), "X-In", "{user}", "Cookie", "b=1; c=2")
+	checkReceived(t, resp, headerValues{
+		"X-Url":  node.URL("/a?q=x%0D%0AX-Evil:+1"),
 		"X-Who":  "ann of blue",
 		"X-Rest": "127.0.0.1 {user} x%0D%0AX-Evil: 1 2",
 		"X-Evil": "",
@@ -56,8 +45,11 @@ routes:
 		"X-Json": `{"a": {"b": 1}}`,
 		"X-Role": "blue",
 	})
-	got = nodetest.Received(t, n.Get("/a", "X-Who", "root", "X_Who", "root", "X-Role", "admin", "X_Role", "admin", "X-User-ID", "root", "X-In", "a;b=c"))
-	check(got.Headers, map[string]string{
+
+	// Without a user, the headers about the user are removed, so a visitor cannot supply them. Nor can it add a cookie.
+	resp = node.Get("/a",
+		"X-Who", "root", "X_Who", "root", "X-Role", "admin", "X_Role", "admin", "X-User-ID", "root", "X-In", "a;b=c")
+	checkReceived(t, resp, headerValues{
 		"X-Who":  "",
 		"X_Who":  "",
 		"X-Role": "",
@@ -67,44 +59,51 @@ routes:
 	})
 }
 
+// An environment variable, such as a password, may contain braces. They are text, and not a placeholder.
 func TestVariablesAreNoRequestValues(t *testing.T) {
 	t.Parallel()
-	n := harness.Start(t, nodetest.ConfigFile(`
+	node := harness.Start(t, nodetest.ConfigFile(`
 routes:
   - path: /a
     respond: {body: "${TEXT} $${ip} {ip}", headers: {X-A: "${TEXT}"}}
     response_headers: {set: {X-B: "${TEXT}"}}`), "TEXT=p{ip}{word}")
-	got := n.Get("/a")
-	if got.Body != "p{ip}{word} ${ip} 127.0.0.1" || got.Header.Get("X-A") != "p{ip}{word}" || got.Header.Get("X-B") != "p{ip}{word}" {
-		t.Errorf("got %q and %v", got.Body, got.Header)
+
+	resp := node.Get("/a")
+
+	if want := "p{ip}{word} ${ip} 127.0.0.1"; resp.Body != want {
+		t.Errorf("got the body %q, want %q", resp.Body, want)
 	}
+	checkHeaders(t, "the response", resp.Header, headerValues{"X-A": "p{ip}{word}", "X-B": "p{ip}{word}"})
 }
 
+// Values are escaped for the content type. A response with a value that is not in its URL must not be stored.
 func TestValuesInResponses(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 routes:
   - {path: /text, respond: {body: "{query:q}"}}
   - {path: /json, respond: {body: '{"q": "{query:q}", "ip": {ip}}', headers: {content-type: application/json}}}
   - {path: /html, respond: {body: "<p>{query:q}"}, response_headers: {set: {Content-Type: text/html}}}`)
-	f := func(path, body, contentType, cacheControl string) {
+	f := func(path, wantBody string, wantHeaders headerValues) {
 		t.Helper()
-		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			t.Helper()
-			got := n.For(t).Get(path + "?q=" + url.QueryEscape(`<"`))
-			if got.Body != body || got.Header.Get("Content-Type") != contentType || got.Header.Get("Cache-Control") != cacheControl {
-				t.Errorf("%s: got %s with %v", path, got.Body, got.Header)
-			}
-		})
+		resp := node.Get(path + "?q=" + url.QueryEscape(`<"`))
+
+		if resp.Body != wantBody {
+			t.Errorf("%s: got the body %s, want %s", path, resp.Body, wantBody)
+		}
+		checkHeaders(t, path, resp.Header, wantHeaders)
 	}
-	f("/text", `<"`, "text/plain; charset=utf-8", "")
-	f("/json", `{"q": "\u003c\"", "ip": "127.0.0.1"}`, "application/json", "no-store")
-	f("/html", "<p>&lt;&#34;", "text/html", "")
+
+	f("/text", `<"`, headerValues{"Content-Type": "text/plain; charset=utf-8", "Cache-Control": ""})
+	f("/html", "<p>&lt;&#34;", headerValues{"Content-Type": "text/html", "Cache-Control": ""})
+	f("/json", `{"q": "\u003c\"", "ip": "127.0.0.1"}`,
+		headerValues{"Content-Type": "application/json", "Cache-Control": "no-store"})
 }
 
+// The headers A and B change the upstream's request, so they are part of the cache key. C only changes the response.
 func TestCacheKeepsValuesApart(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 routes:
   - path: "/*"
     upstream: "${UPSTREAM}"
@@ -116,41 +115,56 @@ routes:
 		w.Header().Set("Cache-Control", "public, max-age=600")
 		fmt.Fprint(w, r.Header.Get("X-A"), ",", r.URL.Query().Get("b"))
 	})
-	expect := func(a, b, c string, wantsHit bool) {
-		t.Helper()
-		got := n.Get("/page", "A", a, "B", b, "C", c)
-		if got.Body != a+","+b || got.Header.Get("X-C") != c || strings.Contains(got.Header.Get("Cache-Status"), "hit") != wantsHit {
-			t.Errorf("%q, %q, %q: got %q with %v", a, b, c, got.Body, got.Header)
+
+	steps := []struct {
+		a, b, c string
+		wantHit bool
+	}{
+		{a: "1", b: "2", c: "ann"},
+		{a: "1", b: "2", c: "bob", wantHit: true},
+		{a: "1", b: "2", wantHit: true},
+		{a: "3", b: "2"},
+		{a: "1", b: "3"},
+		{a: "12"}, // is not "1" and "2"
+		{},
+	}
+	for _, step := range steps {
+		resp := node.Get("/page", "A", step.a, "B", step.b, "C", step.c)
+
+		if want := step.a + "," + step.b; resp.Body != want {
+			t.Errorf("%+v: got the body %q, want %q", step, resp.Body, want)
+		}
+		if got := resp.Header.Get("X-C"); got != step.c {
+			t.Errorf("%+v: got X-C: %q", step, got)
+		}
+		if status := resp.Header.Get("Cache-Status"); strings.Contains(status, "hit") != step.wantHit {
+			t.Errorf("%+v: got Cache-Status %s", step, status)
 		}
 	}
-	expect("1", "2", "ann", false)
-	expect("1", "2", "bob", true)
-	expect("1", "2", "", true)
-	expect("3", "2", "", false)
-	expect("1", "3", "", false)
-	expect("12", "", "", false)
-	expect("", "", "", false)
 }
 
 func TestLimitsByRequestValues(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 routes:
   - {path: /query, upstream: "${UPSTREAM}", rate_limit: {key_by: "query:t", rate: 1, per: day}}
   - {path: /cookie, upstream: "${UPSTREAM}", rate_limit: {key_by: "cookie:t", rate: 1, per: day}}
   - {path: /host, upstream: "${UPSTREAM}", rate_limit: {key_by: host, rate: 1, per: day}}`)
-	if got := nodetest.Received(t, n.Get("/query?t=a&x=1&t=b&T=c")).URI; got != "/query?x=1&t=a" {
+
+	// Of several values, the first is counted, and only that one is forwarded. This uses up the limits for "a".
+	if got := nodetest.Received(t, node.Get("/query?t=a&x=1&t=b&T=c")).URI; got != "/query?x=1&t=a" {
 		t.Errorf("the upstream got %s, want only the parameter that was counted", got)
 	}
-	if got := nodetest.Received(t, n.Get("/cookie", "Cookie", "t=a; x=1; t=b")).Headers["Cookie"]; !slices.Equal(got, []string{"t=a; x=1"}) {
-		t.Errorf("the upstream got %q, want only the cookie that was counted", got)
-	}
+	checkReceived(t, node.Get("/cookie", "Cookie", "t=a; x=1; t=b"), headerValues{"Cookie": "t=a; x=1"})
+
 	expect := func(want int, path, header string) {
 		t.Helper()
-		if got := harness.RequestRaw(t, n.Addr, "GET "+path+" HTTP/1.1\r\n"+header+"\r\n\r\n").Status; got != want {
+		if got := harness.RequestRaw(t, node.Addr, "GET "+path+" HTTP/1.1\r\n"+header+"\r\n\r\n").Status; got != want {
 			t.Errorf("%s with %q: got %d, want %d", path, header, got, want)
 		}
 	}
+
+	// Another spelling of a value has the same bucket, and another value has its own.
 	expect(429, "/query?%74=%61", "Host: a")
 	expect(200, "/query?t=b", "Host: a")
 	expect(429, "/cookie", "Host: a\r\nCookie: t=a")
@@ -160,31 +174,35 @@ routes:
 	expect(200, "/host", "Host: b")
 }
 
+// A key selects the same upstream, whether it comes from the query or from a claim.
 func TestHashByRequestValues(t *testing.T) {
 	t.Parallel()
-	upstreams := fmt.Sprintf("upstreams: [{url: %q}, {url: %q}]", harness.StartUpstream(t).URL, harness.StartUpstream(t).URL)
-	n, _ := nodetest.Start(t, `
+	node := harness.Start(t, nodetest.ConfigFile(`
 routes:
-  - {path: /query, balance: hash, hash_by: "query:room", `+upstreams+`}
-  - {path: /claim, balance: hash, hash_by: "claim:team", auth_required: true, `+upstreams+`}`)
+  - {path: /query, upstreams: [{url: "${A}"}, {url: "${B}"}], balance: hash, hash_by: "query:room"}
+  - {path: /claim, upstreams: [{url: "${A}"}, {url: "${B}"}], balance: hash, hash_by: "claim:team", auth_required: true}
+`), "A="+harness.StartUpstream(t).URL, "B="+harness.StartUpstream(t).URL)
+
 	used := map[string]bool{}
 	for i := range 40 {
 		key := fmt.Sprint("key", i)
-		host := nodetest.Received(t, n.Get("/query?room="+key)).Host
-		if other := nodetest.Received(t, n.Get("/claim", "Authorization", bearerWith(t, "ann", key))).Host; other != host {
-			t.Errorf("%s went to %s and to %s", key, host, other)
+		byQuery := nodetest.Received(t, node.Get("/query?room="+key)).Host
+		byClaim := nodetest.Received(t, node.Get("/claim", "Authorization", annOfTeam(t, key))).Host
+		if byQuery != byClaim {
+			t.Errorf("%s went to %s and to %s", key, byQuery, byClaim)
 		}
-		used[host] = true
+		used[byQuery] = true
 	}
+
 	if len(used) != 2 {
-		t.Errorf("only %v got requests", used)
+		t.Errorf("only %v got requests, want both upstreams", used)
 	}
 }
 
 // A client chooses its path and its query, and often a claim too, such as its name.
 func TestClientsCannotInjectHeaders(t *testing.T) {
 	t.Parallel()
-	n, _ := nodetest.Start(t, `
+	node, _ := nodetest.Start(t, `
 defaults: {auth_required: true, response_headers: {set: {X-Query: "{query:q}", X-Team: "{claim:team}"}}}
 routes:
   - path: "/forward/*"
@@ -195,11 +213,14 @@ routes:
 
 	for _, lineBreak := range []string{"\r\n", "\n", "\r"} {
 		attack := "a" + lineBreak + "X-Evil:1"
-		token := bearerWith(t, "ann", attack)
+		token := annOfTeam(t, attack)
 
 		for path, wantStatus := range map[string]int{"/forward/": 200, "/rewrite/": 200, "/redirect/": 308} {
 			target := path + url.PathEscape(attack) + "?q=" + url.QueryEscape(attack)
-			got := harness.RequestRaw(t, n.Addr, "GET "+target+" HTTP/1.1\r\nHost: a\r\nAuthorization: "+token+"\r\n\r\n")
+			request := "GET " + target + " HTTP/1.1\r\nHost: a\r\nAuthorization: " + token + "\r\n\r\n"
+
+			got := harness.RequestRaw(t, node.Addr, request)
+
 			if got.Status != wantStatus || got.Header.Get("X-Query") == "" || got.Header.Get("X-Evil") != "" {
 				t.Fatalf("%s: the client received status %d and %v", target, got.Status, got.Header)
 			}

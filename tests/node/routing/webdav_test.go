@@ -1,7 +1,6 @@
 package routing
 
 import (
-	"net/http"
 	"strings"
 	"testing"
 
@@ -10,10 +9,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// With COPY and MOVE, clients of WebDAV also write to the path in Destination.
+// With COPY and MOVE, clients of WebDAV also write to the path in Destination. It must belong to the request's route,
+// or a client could write to /dav/private without a token.
 func TestDestinationStaysInItsRoute(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 routes:
   - {path: "/*", upstream: "${UPSTREAM}"}
   - {path: "/dav/*", upstream: "${UPSTREAM}", strip_prefix: /dav}
@@ -24,13 +24,19 @@ routes:
 		t.Run(testutil.CaseName(code, destinations), func(t *testing.T) {
 			t.Helper()
 			lines := "Destination: " + strings.Join(destinations, "\r\nDestination: ")
-			for _, start := range []string{"MOVE /dav/x HTTP/1.1", "POST /dav/x HTTP/1.1\r\nX-HTTP-Method-Override: copy"} {
-				harness.RequestRaw(t, n.Addr, start+"\r\nHost: a\r\n"+lines+"\r\n\r\n").CheckProblem(t, 400, code)
+			for _, start := range []string{
+				"MOVE /dav/x HTTP/1.1",
+				"POST /dav/x HTTP/1.1\r\nX-HTTP-Method-Override: copy",
+			} {
+				harness.RequestRaw(t, node.Addr, start+"\r\nHost: a\r\n"+lines+"\r\n\r\n").CheckProblem(t, 400, code)
 			}
 		})
 	}
+
 	for _, prefix := range []string{"http://a", "https://a:8443", "//a", ""} {
-		for _, path := range []string{"/dav/private/x", "/private/x", "/dav/private%2Fx", "/dav//private/x", "/dav/%70rivate/x", "/dav/PRIVATE/x"} {
+		for _, path := range []string{
+			"/dav/private/x", "/private/x", "/dav/private%2Fx", "/dav//private/x", "/dav/%70rivate/x", "/dav/PRIVATE/x",
+		} {
 			f("bad-destination", prefix+path)
 		}
 	}
@@ -38,55 +44,61 @@ routes:
 	f("bad-path", "http://a/dav/b/../private/x")
 	f("bad-path", "private/x")
 	f("bad-path", "http://a/dav/b", "http://a/dav/private/x")
+
 	if got := upstream.Count(); got != 0 {
 		t.Errorf("the upstream received %d requests", got)
 	}
 }
 
-// Apache refuses a destination that is not its own address. Radicale compares it with X-Forwarded-Host, -Proto and
-// -Port, and with X-Script-Name.
+// Apache refuses a destination that is not its own address, so the gateway translates it like the path. Radicale
+// compares it with X-Forwarded-Host, -Proto and -Port, and with X-Script-Name, so it needs the original.
 func TestDestinationIsTranslated(t *testing.T) {
 	t.Parallel()
-	n, upstream := nodetest.Start(t, `
+	node, upstream := nodetest.Start(t, `
 routes:
   - {path: "/*", upstream: "${UPSTREAM}"}
   - {path: "/dav/*", upstream: "${UPSTREAM}/v1", strip_prefix: /dav}
   - {path: "/old/*", upstream: "${UPSTREAM}", rewrite: "/new/*"}
   - {path: "/host/*", upstream: "${UPSTREAM}", preserve_host: true}
   - {path: "/as-is/*", upstream: "${UPSTREAM}", translate_destination: false}
-  - {path: "/cal/*", upstream: "${UPSTREAM}", translate_destination: false, strip_prefix: /cal, request_headers: {set: {X-Script-Name: /cal}}}
+  - path: "/cal/*"
+    upstream: "${UPSTREAM}"
+    translate_destination: false
+    strip_prefix: /cal
+    request_headers: {set: {X-Script-Name: /cal}}
 `, "trusted_proxies: [127.0.0.1]")
-	expect := func(t *testing.T, method, path, destination, want string, headers ...string) http.Header {
+
+	// f sends a request through a proxy at https://dav.example, and checks the Destination that the upstream receives.
+	f := func(request, destination, want string, headers ...string) harness.Response {
 		t.Helper()
-		headers = append(headers, "Destination", destination, "X-Forwarded-Host", "dav.example", "X-Forwarded-Proto", "https")
-		got := http.Header(nodetest.Received(t, harness.Request(t, method, n.URL(path), "", headers...)).Headers)
-		if got.Get("Destination") != want {
-			t.Errorf("%s %s to %s: the upstream received %s, want %s", method, path, destination, got.Get("Destination"), want)
-		}
-		return got
+		method, path, _ := strings.Cut(request, " ")
+		headers = append(headers,
+			"Destination", destination, "X-Forwarded-Host", "dav.example", "X-Forwarded-Proto", "https")
+
+		resp := harness.Request(t, method, node.URL(path), "", headers...)
+
+		checkReceived(t, resp, headerValues{"Destination": want})
+		return resp
 	}
-	f := func(method, path, destination, want string, headers ...string) {
-		t.Helper()
-		t.Run(testutil.CaseName(method, path, destination), func(t *testing.T) {
-			t.Helper()
-			expect(t, method, path, destination, want, headers...)
-		})
-	}
-	f("MOVE", "/a", "https://dav.example/b%20c", upstream.URL+"/b%20c")
-	f("MOVE", "/a", "https://DAV.example:443/b c", upstream.URL+"/b%20c")
-	f("COPY", "/dav/a", "https://dav.example/dav/b", upstream.URL+"/v1/b")
-	f("COPY", "/dav/a", "/dav/private/b", upstream.URL+"/v1/private/b")
-	f("COPY", "/dav/a", "https://dav.example/eu/dav/b", upstream.URL+"/v1/b", "X-Forwarded-Prefix", "/eu")
-	f("COPY", "/old/a", "https://dav.example/old/b", upstream.URL+"/new/b")
-	f("MOVE", "/host/a", "https://dav.example/host/b", "http://"+n.Addr+"/host/b")
-	f("POST", "/dav/a", "https://other.example/b", "https://other.example/b") // an application's own header
-	for _, prefix := range []string{"/as-is", "/cal"} {
-		t.Run(testutil.CaseName(prefix), func(t *testing.T) {
-			got := expect(t, "MOVE", prefix+"/a", "https://dav.example"+prefix+"/b", "https://dav.example"+prefix+"/b")
-			public := got.Get("X-Forwarded-Proto") + "://" + got.Get("X-Forwarded-Host") + ":" + got.Get("X-Forwarded-Port") + got.Get("X-Script-Name")
-			if want := "https://dav.example:443" + strings.TrimPrefix(prefix, "/as-is"); public != want {
-				t.Errorf("%s: Radicale would take %s for its address, want %s", prefix, public, want)
-			}
+
+	f("MOVE /a", "https://dav.example/b%20c", upstream.URL+"/b%20c")
+	f("MOVE /a", "https://DAV.example:443/b c", upstream.URL+"/b%20c")
+	f("COPY /dav/a", "https://dav.example/dav/b", upstream.URL+"/v1/b")
+	f("COPY /dav/a", "/dav/private/b", upstream.URL+"/v1/private/b")
+	f("COPY /dav/a", "https://dav.example/eu/dav/b", upstream.URL+"/v1/b", "X-Forwarded-Prefix", "/eu")
+	f("COPY /old/a", "https://dav.example/old/b", upstream.URL+"/new/b")
+	f("MOVE /host/a", "https://dav.example/host/b", "http://"+node.Addr+"/host/b")
+	f("POST /dav/a", "https://other.example/b", "https://other.example/b") // an application's own header
+
+	for prefix, wantScriptName := range map[string]string{"/as-is": "", "/cal": "/cal"} {
+		destination := "https://dav.example" + prefix + "/b"
+		resp := f("MOVE "+prefix+"/a", destination, destination)
+
+		checkReceived(t, resp, headerValues{
+			"X-Forwarded-Proto": "https",
+			"X-Forwarded-Host":  "dav.example",
+			"X-Forwarded-Port":  "443",
+			"X-Script-Name":     wantScriptName,
 		})
 	}
 }
