@@ -138,7 +138,7 @@ func TestStaleBodiesAreBoundedToo(t *testing.T) {
 }
 
 // Each request revalidates the response, and its client reads nothing. There is memory to send 20 different bodies: a
-// quarter of 16 MiB, divided by 200 KiB.
+// quarter of 16 MiB, divided by 200 KiB. Twice as many downloads fit only if they count as one.
 func TestRevalidatedBodyCountsOnce(t *testing.T) {
 	t.Parallel()
 	proxy := newGateway(16*MiB, func(r *fasthttp.Request, resp *fasthttp.Response) error {
@@ -153,7 +153,7 @@ func TestRevalidatedBodyCountsOnce(t *testing.T) {
 	})
 	defer proxy.cache.Close()
 
-	for i := range 20 {
+	for i := range 40 {
 		if status := send(t, proxy, "GET /").header("Cache-Status"); !strings.HasSuffix(status, "stored") {
 			t.Fatalf("download %d of the same body: got Cache-Status: %s, want it to be stored", i, status)
 		}

@@ -249,7 +249,12 @@ func TestNoCacheIsRevalidatedEachTime(t *testing.T) {
 	}
 
 	if len(upstream.requests) != 4 {
-		t.Errorf("the upstream got %d requests, want 4", len(upstream.requests))
+		t.Fatalf("the upstream got %d requests, want 4", len(upstream.requests))
+	}
+	for i, want := range []string{"", `"a"`, `"a"`, `"a"`} {
+		if got := string(upstream.requests[i].Header.Peek("If-None-Match")); got != want {
+			t.Errorf("request %d: the upstream got If-None-Match: %q, want %q", i, got, want)
+		}
 	}
 }
 
