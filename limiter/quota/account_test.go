@@ -16,28 +16,30 @@ import (
 // The estimated cost is reserved, and replaced by the real one when the request ends.
 func TestRealCostReplacesEstimate(t *testing.T) {
 	t.Parallel()
-	withAndWithoutRedis(t, func(t *testing.T, l *Set) {
-		b := limiter.Bucket{Limit: quota("q", 1000, limiter.Month), Key: "ann", Cost: 100}
-		b.Limit.CostFrom = "header:X-Cost"
+	withAndWithoutRedis(t, func(t *testing.T, node *Set) {
+		const estimate, quota = 100, 1000
+		limit := monthly(limiter.Limit{Capacity: quota, CostFrom: "header:X-Cost"})
+		ann := limiter.Bucket{Key: "ann", Cost: estimate, Limit: limit}
 
-		used := 0
-		for _, step := range []struct {
+		requests := []struct {
 			cost        int
 			isKnown     bool
 			wantCharged int
 		}{
-			{isKnown: false, wantCharged: 100},
-			{cost: -5, isKnown: true, wantCharged: 100},
+			{isKnown: false, wantCharged: estimate},
+			{cost: -5, isKnown: true, wantCharged: estimate},
 			{cost: 40, isKnown: true, wantCharged: 40},
 			{cost: 300, isKnown: true, wantCharged: 300},
 			{cost: 0, isKnown: true, wantCharged: 0},
-			{cost: 5000, isKnown: true, wantCharged: 1000},
-		} {
-			reserve(t.Context(), l, []limiter.Bucket{b}).list[0].CommitCost(step.cost, step.isKnown)
+			{cost: 5000, isKnown: true, wantCharged: quota}, // what an upstream reports is capped
+		}
+		wantUsed := 0
+		for _, request := range requests {
+			reserve(t, node, ann).reservations[0].CommitCost(request.cost, request.isKnown)
 
-			used += step.wantCharged
-			if got := testutil.Must(l.State(b)); got.Used != used {
-				t.Errorf("%d used after a request of %d, want %d", got.Used, step.cost, used)
+			wantUsed += request.wantCharged
+			if got := testutil.Must(node.State(ann)).Used; got != wantUsed {
+				t.Errorf("%d used after a request of %d, want %d", got, request.cost, wantUsed)
 			}
 		}
 	})
@@ -46,22 +48,21 @@ func TestRealCostReplacesEstimate(t *testing.T) {
 // A stream can cost more than a whole quota, for example because it has lasted for three days.
 func TestMeasuredCostIsChargedInFull(t *testing.T) {
 	t.Parallel()
-	withAndWithoutRedis(t, func(t *testing.T, l *Set) {
-		b := limiter.Bucket{Limit: quota("q", 100_000, limiter.Day), Key: "ann"}
-		b.Limit.CostFrom = "bytes"
-		b.Limit.IsCostMeasured = true
+	withAndWithoutRedis(t, func(t *testing.T, node *Set) {
+		limit := daily(limiter.Limit{Capacity: 100_000, CostFrom: "bytes", IsCostMeasured: true})
+		ann := limiter.Bucket{Key: "ann", Limit: limit}
 
-		reserve(t.Context(), l, []limiter.Bucket{b}).commitCost(180_000)
-
-		if got := testutil.Must(l.State(b)); got.Used != 180_000 {
-			t.Errorf("%d tokens are used, want 180000", got.Used)
+		reserve(t, node, ann).commitCost(180_000)
+		if got := testutil.Must(node.State(ann)).Used; got != 180_000 {
+			t.Errorf("%d tokens are used, want 180000", got)
 		}
 
-		// After a reset, a few cheap requests bring the reservation down again.
-		testutil.Must(l.Refund(b, limiter.MaxQuota))
-		reserve(t.Context(), l, []limiter.Bucket{b}).commitCost(1)
-		if got := reserve(t.Context(), l, []limiter.Bucket{b}).list[0].Cost(); got > 80_000 {
-			t.Errorf("the second request reserves %d tokens, want about three quarters of the quota", got)
+		// Requests reserve the average of recent costs, in which the stream counts only as one whole quota. So after an
+		// operator's reset, one cheap request is enough to lower the reservation by a quarter of the quota.
+		testutil.Must(node.Refund(ann, limiter.MaxQuota))
+		reserve(t, node, ann).commitCost(1)
+		if got := reserve(t, node, ann).reservations[0].Cost(); got > 80_000 {
+			t.Errorf("the next request reserves %d tokens, want about three quarters of the quota", got)
 		}
 	})
 }
@@ -69,21 +70,19 @@ func TestMeasuredCostIsChargedInFull(t *testing.T) {
 // After an expensive request, the rest of a quota is still there for cheap ones.
 func TestExpensiveRequestLeavesRestOfQuota(t *testing.T) {
 	t.Parallel()
-	withAndWithoutRedis(t, func(t *testing.T, l *Set) {
-		limit := quota("q", 1000, limiter.Month)
-		limit.CostFrom = "json:usage"
-		b := []limiter.Bucket{{Limit: limit, Key: "team"}}
+	withAndWithoutRedis(t, func(t *testing.T, node *Set) {
+		team := limiter.Bucket{Key: "team", Limit: monthly(limiter.Limit{Capacity: 1000, CostFrom: "json:usage"})}
+		reserve(t, node, team).commitCost(600)
 
-		reserve(t.Context(), l, b).commitCost(600)
 		for i := range 400 {
-			d := reserve(t.Context(), l, b)
-			if !d.Allowed {
+			request := reserve(t, node, team)
+			if !request.Allowed {
 				t.Fatalf("rejected after %d of the remaining 400 tokens", i)
 			}
-			d.commitCost(1)
+			request.commitCost(1)
 		}
 
-		if reserve(t.Context(), l, b).Allowed {
+		if reserve(t, node, team).Allowed {
 			t.Error("admitted more than the quota")
 		}
 	})
@@ -93,89 +92,98 @@ func TestExpensiveRequestLeavesRestOfQuota(t *testing.T) {
 func TestParallelRequestsCannotAllPass(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		nodes := threeNodes(t, fakeredis.New(t))
-		limit := quota("q", 40_000, limiter.Month)
-		limit.CostFrom = "json:usage"
-		b := []limiter.Bucket{{Limit: limit, Key: "team", Cost: 700}}
-		for i := range 42 {
-			reserve(t.Context(), nodes[i%3], b).commitCost(700)
+		const cost = 700
+		nodes := startCluster(t, fakeredis.New(t), 3)
+		limit := monthly(limiter.Limit{Capacity: 40_000, CostFrom: "json:usage"})
+		team := limiter.Bucket{Key: "team", Cost: cost, Limit: limit}
+		for i := range 42 { // leaves 40,000 - 42 × 700 = 10,600
+			reserve(t, nodes[i%3], team).commitCost(cost)
 		}
 		wait(time.Second)
-		var passed atomic.Int64
-		var all sync.WaitGroup
+
+		var admitted atomic.Int64
+		var clients sync.WaitGroup
 		for i := range 50 {
-			all.Go(func() {
-				if d := reserve(t.Context(), nodes[i%3], b); d.Allowed {
-					passed.Add(1)
+			clients.Go(func() {
+				if request := reserve(t, nodes[i%3], team); request.Allowed {
+					admitted.Add(1)
 					time.Sleep(time.Second)
-					d.commitCost(700)
+					request.commitCost(cost)
 				}
 			})
 		}
-		all.Wait()
-		if passed.Load() != 15 {
-			t.Errorf("%d requests of 700 tokens passed with 10,600 tokens left, want 15", passed.Load())
+		clients.Wait()
+
+		if got := admitted.Load(); got != 10_600/cost {
+			t.Errorf("admitted %d of 50 parallel requests, want 15", got)
 		}
 	})
 }
 
-// A client submits a job, polls for its result, and then submits many jobs at once.
+// A client submits an expensive job, polls for its result, and then submits many jobs at once. The polls report no
+// cost. If they lowered the average that each request reserves, all jobs would pass.
 func TestUnknownCostsDoNotLowerTheReservation(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newTest(t, fakeredis.New(t), 1)
-		b := limiter.Bucket{Limit: quota("q", 30_000, limiter.Month), Key: "ann", Cost: 1}
-		b.Limit.CostFrom = "header:X-Cost"
+		node := startNode(t, fakeredis.New(t))
+		limit := monthly(limiter.Limit{Capacity: 30_000, CostFrom: "header:X-Cost"})
+		ann := limiter.Bucket{Key: "ann", Cost: 1, Limit: limit}
 
-		reserve(t.Context(), l, []limiter.Bucket{b}).list[0].CommitCost(5000, true)
+		reserve(t, node, ann).commitCost(5000)
 		for range 25 {
-			reserve(t.Context(), l, []limiter.Bucket{b}).list[0].CommitCost(0, false)
+			reserve(t, node, ann).commitUnknownCost()
 		}
 
-		if got := admitted(t, l, 40, b); got != 5 {
-			t.Errorf("admitted %d parallel jobs, want 5", got)
+		want := 5 // nearly 25,000 tokens are left, and each job reserves up to 5000
+		if got := sendRequests(t, node, 40, ann); got != want {
+			t.Errorf("admitted %d parallel jobs, want %d", got, want)
 		}
 	})
 }
 
+// Only the first commit or refund of a reservation has an effect.
 func TestReservationIsSettledOnce(t *testing.T) {
 	t.Parallel()
-	withAndWithoutRedis(t, func(t *testing.T, l *Set) {
-		b := []limiter.Bucket{{Limit: quota("q", 10, limiter.Day), Key: "ann"}}
-		served := reserve(t.Context(), l, b)
-		served.list[0].Commit()
+	withAndWithoutRedis(t, func(t *testing.T, node *Set) {
+		ann := limiter.Bucket{Key: "ann", Limit: daily(limiter.Limit{Capacity: 10})}
+
+		served := reserve(t, node, ann)
+		served.reservations[0].Commit()
 		served.refund()
 
-		var rejected []*reserved
+		var unserved []*openRequest
 		for range 5 {
-			rejected = append(rejected, reserve(t.Context(), l, b))
+			unserved = append(unserved, reserve(t, node, ann))
 		}
 		wait(time.Millisecond)
-		for _, r := range slices.Backward(rejected) {
-			r.refund()
-			r.refund()
-			r.commitCost(3)
+		for _, request := range slices.Backward(unserved) {
+			request.refund()
+			request.refund()
+			request.commitCost(3)
 		}
-		wait(time.Second)
+		wait(time.Second) // Redis has the refunds
 
-		if got := admitted(t, l, 20, b...); got != 9 {
-			t.Errorf("%d more requests were admitted, want 9", got)
+		if got := sendRequests(t, node, 20, ann); got != 9 {
+			t.Errorf("%d more requests were admitted, want 9: only the served request is charged", got)
 		}
 	})
 }
 
-// Another limit rejects a request that has taken the last token of a quota. The next request goes to another node.
+// Another limit rejects a request that has taken the last token of a quota. The next request goes to another node,
+// which must not tell the client to come back next month.
 func TestRefundOfQuotaIsSentAtOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		first := newWithoutProber(t, s, 1)
-		second := newWithoutProber(t, s, 1)
-		b := limiter.Bucket{Limit: quota("q", 1, limiter.Month), Key: "ann"}
-		reserve(t.Context(), first, []limiter.Bucket{b}).refund()
+		redis := fakeredis.New(t)
+		node := startManualNode(t, redis)
+		otherNode := startManualNode(t, redis)
+		ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 1})}
+
+		reserve(t, node, ann).refund()
 		synctest.Wait()
-		if admitted(t, second, 2, b) != 1 {
-			t.Error("the other node does not admit exactly one request")
+
+		if got := sendRequests(t, otherNode, 2, ann); got != 1 {
+			t.Errorf("the other node admits %d, want 1", got)
 		}
 	})
 }
@@ -184,52 +192,91 @@ func TestRefundOfQuotaIsSentAtOnce(t *testing.T) {
 func TestRefundOfUnreportedUsageNeedsNoCall(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newTest(t, s, 1)
-		b := largeQuota()
-		admitted(t, l, 1, b)
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		ann := largeQuota()
+		sendRequest(t, node, ann)
+		scriptsBefore := redis.Scripts()
 
-		before := s.Scripts()
 		for range 100 {
-			reserve(t.Context(), l, []limiter.Bucket{b}).refund()
+			reserve(t, node, ann).refund()
 		}
 		wait(2 * time.Second)
-		scripts := s.Scripts() - before
 
-		if bill := billed(t, s, b.Limit, CurrentPeriod); scripts != 0 || bill != 1 {
-			t.Errorf("Redis ran %d scripts and billed %d, want 0 and 1", scripts, bill)
+		if got := redis.Scripts() - scriptsBefore; got != 0 {
+			t.Errorf("Redis ran %d scripts, want none", got)
+		}
+		if got := billed(t, redis, ann.Limit, CurrentPeriod); got != 1 {
+			t.Errorf("billed %d, want only the first request", got)
 		}
 	})
 }
 
-// A stream of 300 tokens begins just before the end of a period, in which its caller has used 50,000.
+// A stream begins just before the end of a period, in which its caller has used 50,000 tokens. If it ends within half
+// an hour, its cost goes to that period. Later it goes to the current one, because the old bill may have been sent.
 func TestFinalPeriodNeverChanges(t *testing.T) {
 	t.Parallel()
+	costs := func(tokens int) func(*openRequest) {
+		return func(stream *openRequest) { stream.commitCost(tokens) }
+	}
 	type bills struct{ previous, current int }
 
-	f := func(name string, finish func(*fakeredis.Server, *reserved), want bills) {
-		t.Helper()
+	tests := []struct {
+		name       string
+		after      time.Duration // from the end of the period until endStream
+		clockJumps bool          // the node gets no time to sync just after the end of the period
+		endStream  func(*openRequest)
+		want       bills
+	}{
+		{name: "still open", after: 2 * time.Hour, endStream: func(*openRequest) {}, want: bills{50_000, 0}},
+		{name: "ends soon", after: 10 * time.Minute, endStream: costs(300), want: bills{50_300, 0}},
+		{name: "ends while provisional", after: 45 * time.Minute, endStream: costs(300), want: bills{50_000, 300}},
+		{name: "ends after the export", after: 2 * time.Hour, endStream: costs(300), want: bills{50_000, 300}},
+		{name: "is refunded", after: 2 * time.Hour, endStream: (*openRequest).refund, want: bills{50_000, 0}},
+		{
+			name:      "has no cost",
+			after:     2 * time.Hour,
+			endStream: (*openRequest).commitUnknownCost,
+			want:      bills{previous: 50_000, current: 10}, // the base cost
+		},
+		{
+			// The stream has reserved the caller's average of 50,000. The period is final before the node can refund
+			// that, so the current one gets only the rest of the cost.
+			name:       "the clock jumps",
+			after:      2 * time.Hour,
+			clockJumps: true,
+			endStream:  costs(80_000),
+			want:       bills{previous: 50_000 + 50_000, current: 80_000 - 50_000},
+		},
+	}
+	for _, test := range tests {
 		for _, window := range []string{limiter.Day, limiter.Week, limiter.Month} {
-			t.Run(name+"/"+window, func(t *testing.T) {
+			t.Run(test.name+"/"+window, func(t *testing.T) {
 				t.Parallel()
 				synctest.Test(t, func(t *testing.T) {
-					b := limiter.Bucket{Limit: quota("q", 1_000_000, window), Key: "ann", Cost: 10, Plan: "pro"}
-					b.Limit.CostFrom = "bytes"
-
-					s := fakeredis.New(t)
-					s.StepClock(PeriodAt(b.Limit, s.Now()).End.Sub(s.Now()) - 5*time.Second)
-					node := newTest(t, s, 1)
+					limit := quotaPer(window, limiter.Limit{Capacity: 1_000_000, CostFrom: "bytes"})
+					ann := limiter.Bucket{Key: "ann", Cost: 10, Plan: "pro", Limit: limit}
+					redis := fakeredis.New(t)
+					stepToEndOfPeriod(redis, limit, 5*time.Second)
+					node := startNode(t, redis)
 					node.TrackLosses()
+					reserve(t, node, ann).commitCost(50_000)
+					stream := reserve(t, node, ann)
 
-					reserve(t.Context(), node, []limiter.Bucket{b}).commitCost(50_000)
-					finish(s, reserve(t.Context(), node, []limiter.Bucket{b}))
+					if !test.clockJumps {
+						wait(10 * time.Second)
+					}
+					redis.StepClock(test.after)
+					wait(2 * time.Second) // the node learns the new time
+					test.endStream(stream)
 					wait(2 * time.Second)
 
-					got := bills{billed(t, s, b.Limit, PreviousPeriod), billed(t, s, b.Limit, CurrentPeriod)}
-					if got != want {
-						t.Errorf("billed %+v, want %+v", got, want)
+					got := bills{billed(t, redis, limit, PreviousPeriod), billed(t, redis, limit, CurrentPeriod)}
+					if got != test.want {
+						t.Errorf("billed %+v, want %+v", got, test.want)
 					}
-					if plan := testutil.Must(newTest(t, s, 1).LastTerms(b)).Plan; got.current > 0 && plan != "pro" {
+					plan := testutil.Must(startNode(t, redis).LastTerms(ann)).Plan
+					if test.want.current > 0 && plan != "pro" {
 						t.Errorf("the current period has the plan %q, want pro", plan)
 					}
 					if len(node.estimates) > 0 {
@@ -239,48 +286,23 @@ func TestFinalPeriodNeverChanges(t *testing.T) {
 			})
 		}
 	}
-
-	// after lets the period end, and then skips some time.
-	after := func(skipped time.Duration, settle func(*reserved)) func(*fakeredis.Server, *reserved) {
-		return func(s *fakeredis.Server, stream *reserved) {
-			wait(10 * time.Second)
-			s.StepClock(skipped)
-			wait(2 * time.Second)
-			settle(stream)
-		}
-	}
-	commit := func(stream *reserved) { stream.commitCost(300) }
-	commitUnknown := func(stream *reserved) { stream.list[0].CommitCost(0, false) }
-
-	f("still open", after(2*time.Hour, func(*reserved) {}), bills{50_000, 0})
-	f("ends soon", after(10*time.Minute, commit), bills{50_300, 0})
-	f("ends while provisional", after(45*time.Minute, commit), bills{50_000, 300})
-	f("ends after the export", after(2*time.Hour, commit), bills{50_000, 300})
-	f("has no cost", after(2*time.Hour, commitUnknown), bills{50_000, 10})
-	f("is refunded", after(2*time.Hour, (*reserved).refund), bills{50_000, 0})
-
-	// The period is final before the node can refund the estimate of 50,000.
-	f("the clock jumps", func(s *fakeredis.Server, stream *reserved) {
-		s.StepClock(2 * time.Hour)
-		wait(2 * time.Second)
-		stream.commitCost(80_000)
-	}, bills{100_000, 30_000})
 }
 
+// A stream reserves the caller's average cost, and ends on the next day. Without Redis, nobody bills that reservation,
+// so it must not be subtracted from what the new day is charged.
 func TestLateStreamIsChargedInFullWithoutRedis(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		node := newTest(t, nil, 1)
-		b := limiter.Bucket{Limit: quota("q", 1_000_000, limiter.Day), Key: "ann"}
-		b.Limit.CostFrom = "bytes"
+		node := newNodeWithoutRedis()
+		ann := limiter.Bucket{Key: "ann", Limit: daily(limiter.Limit{Capacity: 1_000_000, CostFrom: "bytes"})}
+		reserve(t, node, ann).commitCost(40_000)
+		stream := reserve(t, node, ann)
 
-		reserve(t.Context(), node, []limiter.Bucket{b}).commitCost(40_000)
-		stream := reserve(t.Context(), node, []limiter.Bucket{b})
 		wait(25 * time.Hour)
-		reserve(t.Context(), node, []limiter.Bucket{b}).commitCost(50_000)
+		reserve(t, node, ann).commitCost(50_000)
 		stream.commitCost(300)
 
-		if got := testutil.Must(node.State(b)).Used; got != 50_300 {
+		if got := testutil.Must(node.State(ann)).Used; got != 50_000+300 {
 			t.Errorf("used %d on the next day, want 50300", got)
 		}
 	})

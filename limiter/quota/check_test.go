@@ -13,71 +13,67 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// Another node sees exactly what was used.
-func TestQuotaLosesNoTokens(t *testing.T) {
+func TestAnotherNodeSeesExactlyWhatWasUsed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		a := newTest(t, s, 1)
-		b := newTest(t, s, 1)
-		q := limiter.Bucket{Limit: quota("q", 10_000, limiter.Day), Key: "ann"}
-		used := 0
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		otherNode := startNode(t, redis)
+		ann := limiter.Bucket{Key: "ann", Limit: daily(limiter.Limit{Capacity: 10_000})}
+
+		admitted := 0
 		for range 500 {
-			used += admitted(t, a, 1, q)
+			admitted += sendRequests(t, node, 1, ann)
 			wait(time.Millisecond)
 		}
 		wait(2 * time.Second) // the usage has been reported
-		if state := testutil.Must(b.State(q)); state.Used != used || state.Remaining != 10_000-used {
-			t.Errorf("got %+v after %d requests", state, used)
+
+		if got := testutil.Must(otherNode.State(ann)); got.Used != admitted || got.Remaining != 10_000-admitted {
+			t.Errorf("got %+v, want %d used of 10000", got, admitted)
 		}
 	})
 }
 
 func TestWhichQuotasAskRedisForEachRequest(t *testing.T) {
 	t.Parallel()
-	const requests = 150
+	const (
+		requests    = 150
+		writeBehind = 3 * 2 // each of three nodes asks for its first request, and reports the others in one sync
+	)
 
-	f := func(name string, wantScripts int, change func(*limiter.Limit)) {
+	f := func(name string, limit limiter.Limit, wantScripts int) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := fakeredis.New(t)
-				nodes := threeNodes(t, s)
-				b := largeQuota()
-				change(b.Limit)
+				redis := fakeredis.New(t)
+				nodes := startCluster(t, redis, 3)
+				ann := limiter.Bucket{Key: "ann", Limit: monthly(limit)}
+				scriptsBefore := redis.Scripts()
 
-				before := s.Scripts()
 				for i := range requests {
-					admitted(t, nodes[i%3], 1, b)
+					sendRequest(t, nodes[i%3], ann)
 				}
 				wait(2 * time.Second)
 
-				if got := s.Scripts() - before; got != wantScripts {
+				if got := redis.Scripts() - scriptsBefore; got != wantScripts {
 					t.Errorf("Redis ran %d scripts, want %d", got, wantScripts)
 				}
-				if got := billed(t, s, b.Limit, CurrentPeriod); got != requests {
+				if got := billed(t, redis, ann.Limit, CurrentPeriod); got != requests {
 					t.Errorf("billed %d, want %d", got, requests)
 				}
 			})
 		})
 	}
 
-	const askAndReportOnce = 3 * 2
-	f("default", askAndReportOnce, func(*limiter.Limit) {})
-	f("open", askAndReportOnce, func(l *limiter.Limit) { l.OnRedisDown = limiter.DownOpen })
-	f("shadow", askAndReportOnce, func(l *limiter.Limit) { l.Shadow = true })
-	f("shadow and used up", askAndReportOnce, func(l *limiter.Limit) {
-		l.Shadow = true
-		l.Capacity = 1
-	})
-	f("unlimited", askAndReportOnce, func(l *limiter.Limit) {
-		l.IsUnlimited = true
-		l.Capacity = limiter.MaxQuota
-	})
+	f("default", limiter.Limit{Capacity: 1_000_000}, writeBehind)
+	f("open", limiter.Limit{Capacity: 1_000_000, OnRedisDown: limiter.DownOpen}, writeBehind)
+	f("shadow", limiter.Limit{Capacity: 1_000_000, Shadow: true}, writeBehind)
+	f("shadow and used up", limiter.Limit{Capacity: 1, Shadow: true}, writeBehind)
+	f("unlimited", limiter.Limit{Capacity: limiter.MaxQuota, IsUnlimited: true}, writeBehind)
 
-	f("small", requests, func(l *limiter.Limit) { l.Capacity = 3 * 64 })
-	f("strict", requests, func(l *limiter.Limit) { l.Strict = true })
-	f("closed", requests, func(l *limiter.Limit) { l.OnRedisDown = limiter.DownClosed })
-	f("cost_from", requests, func(l *limiter.Limit) { l.CostFrom = "bytes" })
+	f("small", limiter.Limit{Capacity: 3 * 64}, requests) // a 64th of what is left is less than a token for each node
+	f("strict", limiter.Limit{Capacity: 1_000_000, Strict: true}, requests)
+	f("closed", limiter.Limit{Capacity: 1_000_000, OnRedisDown: limiter.DownClosed}, requests)
+	f("cost_from", limiter.Limit{Capacity: 1_000_000, CostFrom: "bytes"}, requests)
 }
 
 // What Redis has at any moment is the bill after a crash at that moment.
@@ -85,69 +81,75 @@ func TestBillIsNeverAheadAndAtMostASecondBehind(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const stepsPerSecond, requestsPerStep = 4, 30
-		s := fakeredis.New(t)
-		nodes := threeNodes(t, s)
-		b := largeQuota()
+		redis := fakeredis.New(t)
+		nodes := startCluster(t, redis, 3)
+		ann := largeQuota()
 
 		served := 0
 		for step := range 5 * stepsPerSecond {
-			served += admitted(t, nodes[step%3], requestsPerStep, b)
+			served += sendRequests(t, nodes[step%3], requestsPerStep, ann)
 
-			missing := served - billed(t, s, b.Limit, CurrentPeriod)
-			if missing < 0 || missing > stepsPerSecond*requestsPerStep {
-				t.Fatalf("billed %d for %d requests", served-missing, served)
+			least := served - stepsPerSecond*requestsPerStep
+			if bill := billed(t, redis, ann.Limit, CurrentPeriod); bill < least || bill > served {
+				t.Fatalf("billed %d, want %d to %d", bill, least, served)
 			}
 			wait(time.Second / stepsPerSecond)
 		}
 	})
 }
 
-// All nodes learn that nearly all of a quota is left. Then the caller uses it up on one node, and turns to the others.
+// All three nodes learn that nearly all of a quota is left. Then the caller uses it up on one node, and turns to the
+// others. For 20 s after its last reply, each of them admits its third of a 64th of what was left, without asking.
 func TestQuotaOfACallerWhoSwitchesNodes(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		quota int
-		pause time.Duration // before the switch
-		want  int
+	tests := []struct {
+		name         string
+		quota        int
+		pause        time.Duration // before the switch
+		wantAdmitted int
+	}{
+		{name: "at once", quota: 2000, wantAdmitted: 2020}, // two nodes admit 2000 / 64 / 3 = 10 more
+		{name: "after the replies are too old", quota: 2000, pause: 20 * time.Second, wantAdmitted: 2000},
+		{name: "too small for write-behind", quota: 3 * 64, wantAdmitted: 3 * 64},
 	}
-	f := func(tc testCase) {
-		synctest.Test(t, func(t *testing.T) {
-			s := fakeredis.New(t)
-			nodes := threeNodes(t, s)
-			b := limiter.Bucket{Limit: quota("q", tc.quota, limiter.Month), Key: "ann"}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				redis := fakeredis.New(t)
+				nodes := startCluster(t, redis, 3)
+				ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: test.quota})}
+				admitted := 0
+				for _, node := range nodes {
+					admitted += sendRequests(t, node, 1, ann)
+				}
 
-			served := 0
-			for _, node := range nodes {
-				served += admitted(t, node, 1, b)
-			}
-			for _, node := range nodes {
-				served += admitted(t, node, tc.quota, b)
-				wait(tc.pause)
-			}
+				for _, node := range nodes {
+					admitted += sendRequests(t, node, test.quota, ann)
+					wait(test.pause)
+				}
 
-			if bill := billed(t, s, b.Limit, CurrentPeriod); served != tc.want || bill != tc.want {
-				t.Errorf("%+v: admitted %d and billed %d", tc, served, bill)
-			}
+				bill := billed(t, redis, ann.Limit, CurrentPeriod)
+				if admitted != test.wantAdmitted || bill != test.wantAdmitted {
+					t.Errorf("admitted %d and billed %d, want %d", admitted, bill, test.wantAdmitted)
+				}
+			})
 		})
 	}
-
-	f(testCase{quota: 2000, want: 2020})
-	f(testCase{quota: 2000, pause: 20 * time.Second, want: 2000})
-	f(testCase{quota: 192, want: 192})
 }
 
-// Parallel clients with several costs prefer one node, and some of their requests are refunded.
+// Write-behind lets a caller exceed a quota by at most a 64th, and all that was served is billed.
 func TestQuotaIsExceededByAtMostA64th(t *testing.T) {
 	t.Parallel()
-	const size = 6400
+	const quota = 6400
 
 	for seed := range testutil.Size[uint64](1, 5) {
 		synctest.Test(t, func(t *testing.T) {
-			s := fakeredis.New(t)
-			nodes := threeNodes(t, s)
-			limit := quota("q", size, limiter.Month)
+			redis := fakeredis.New(t)
+			nodes := startCluster(t, redis, 3)
+			limit := monthly(limiter.Limit{Capacity: quota})
 
+			// Eight parallel clients ask for about 9600 tokens. They prefer one node, so that the others have old
+			// replies. A tenth of their requests are refunded.
 			var served atomic.Int64
 			var clients sync.WaitGroup
 			for client := range uint64(8) {
@@ -160,7 +162,7 @@ func TestQuotaIsExceededByAtMostA64th(t *testing.T) {
 						}
 
 						cost := 1 + random.IntN(15)
-						request := reserve(t.Context(), node, []limiter.Bucket{{Limit: limit, Key: "ann", Cost: cost}})
+						request := reserve(t, node, limiter.Bucket{Key: "ann", Cost: cost, Limit: limit})
 						time.Sleep(time.Duration(random.IntN(40)) * time.Millisecond)
 
 						if random.IntN(10) == 0 {
@@ -174,9 +176,14 @@ func TestQuotaIsExceededByAtMostA64th(t *testing.T) {
 			clients.Wait()
 			wait(2 * time.Second)
 
-			total := int(served.Load()) + admitted(t, nodes[0], 100, limiter.Bucket{Limit: limit, Key: "ann"})
-			if bill := billed(t, s, limit, CurrentPeriod); total < size || total > size+size/64 || bill != total {
-				t.Errorf("seed %d: admitted %d of %d, and billed %d", seed, total, size, bill)
+			// Cheap requests take what the last refunds have left.
+			total := int(served.Load()) + sendRequests(t, nodes[0], 100, limiter.Bucket{Key: "ann", Limit: limit})
+
+			if most := quota + quota/64; total < quota || total > most {
+				t.Errorf("seed %d: served %d tokens, want %d to %d", seed, total, quota, most)
+			}
+			if bill := billed(t, redis, limit, CurrentPeriod); bill != total {
+				t.Errorf("seed %d: billed %d, want %d", seed, bill, total)
 			}
 		})
 	}
@@ -186,36 +193,41 @@ func TestQuotaIsExceededByAtMostA64th(t *testing.T) {
 func TestReportInProgressStillCountsAsUnreported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newWithoutProber(t, fakeredis.New(t), 1)
-		b := limiter.Bucket{Limit: quota("q", 641, limiter.Month), Key: "ann"}
-		admitted(t, l, 10, b)
+		node := startManualNode(t, fakeredis.New(t))
+		ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 641})}
 
-		report := startSync(l)
-		defer l.send([]*call{report})
+		// The first request leaves 640 tokens, so the node may admit a 64th of them, or 10, without a call.
+		sendRequest(t, node, ann)
+		sendRequests(t, node, 9, ann)
 
-		got := l.Check(t.Context(), []limiter.Bucket{b}, nil)
-		if got.Source != limiter.SourceWriteBehind || got.Remaining != 630 {
+		// The report of these 9 is on its way until the test ends.
+		report := startSync(node)
+		defer node.send([]*call{report})
+
+		if got := sendRequest(t, node, ann); got.Source != limiter.SourceWriteBehind || got.Remaining != 630 {
 			t.Errorf("got %+v for the tenth unreported request, want write-behind and 630 left", got)
 		}
-		if got := l.Check(t.Context(), []limiter.Bucket{b}, nil); got.Source != limiter.SourceRedis {
+		if got := sendRequest(t, node, ann); got.Source != limiter.SourceRedis {
 			t.Errorf("got %+v for the eleventh, want a call", got)
 		}
 	})
 }
 
+// A node must not go on with write-behind on the strength of a reply for the old number.
 func TestLoweredQuotaAppliesToTheNextRequest(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		nodes := threeNodes(t, fakeredis.New(t))
-		b := largeQuota()
-		admitted(t, nodes[0], 1, b)
-		admitted(t, nodes[1], 3000, b)
-		wait(time.Second)
+		nodes := startCluster(t, fakeredis.New(t), 3)
+		ann := largeQuota()
+		sendRequest(t, nodes[0], ann) // this node believes that only one token is used
+		sendRequests(t, nodes[1], 3000, ann)
+		wait(time.Second) // the usage has been reported
 
-		b.Limit = b.Limit.WithNumber(2000)
+		ann.Limit = ann.Limit.WithNumber(2000)
+
 		for i, node := range nodes {
-			if admitted(t, node, 1, b) != 0 {
-				t.Errorf("node %d has admitted a request", i)
+			if got := sendRequest(t, node, ann); got.Allowed {
+				t.Errorf("node %d: got %+v, want a rejection", i, got)
 			}
 		}
 	})
@@ -224,64 +236,71 @@ func TestLoweredQuotaAppliesToTheNextRequest(t *testing.T) {
 func TestShadowQuotaReportsEachRequestBeyondItsNumber(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newTest(t, fakeredis.New(t), 1)
-		b := limiter.Bucket{Limit: quota("q", 300, limiter.Month), Key: "ann"}
-		b.Limit.Shadow = true
+		node := startNode(t, fakeredis.New(t))
+		ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 300, Shadow: true})}
 
 		for request := 1; request <= 400; request++ {
-			got := l.Check(t.Context(), []limiter.Bucket{b}, nil)
-			if isReported := len(got.Shadows) > 0; !got.Allowed || isReported != (request > 300) {
-				t.Fatalf("request %d: got %+v", request, got)
+			got := sendRequest(t, node, ann)
+
+			isReported := len(got.Shadows) > 0
+			if wantReported := request > 300; !got.Allowed || isReported != wantReported {
+				t.Fatalf("request %d: got %+v, want an admission, reported: %t", request, got, wantReported)
 			}
 		}
 	})
 }
 
+// If more callers used write-behind than a sync can report in a second, a crash would lose many seconds of usage.
 func TestFurtherCallersAskRedisWhileTheNextSyncIsFull(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newWithoutProber(t, fakeredis.New(t), 1)
+		node := startManualNode(t, fakeredis.New(t))
 		ann := largeQuota()
-		bob := limiter.Bucket{Limit: ann.Limit, Key: "bob"}
-		expectSource := func(b limiter.Bucket, want limiter.Source) {
+		bob := limiter.Bucket{Key: "bob", Limit: ann.Limit}
+		expectSource := func(bucket limiter.Bucket, want limiter.Source) {
 			t.Helper()
-			if got := l.Check(t.Context(), []limiter.Bucket{b}, nil).Source; got != want {
-				t.Errorf("%s: the source is %s, want %s", b.Key, got, want)
+			if got := sendRequest(t, node, bucket).Source; got != want {
+				t.Errorf("%s: the source is %s, want %s", bucket.Key, got, want)
 			}
 		}
 
-		admitted(t, l, 2, ann)
-		admitted(t, l, 1, bob)
-		padNextSync(l, 6400)
+		// Both have a recent reply, but only ann has unreported usage, and so a place in the next sync.
+		sendRequests(t, node, 2, ann)
+		sendRequests(t, node, 1, bob)
+
+		padNextSync(node, 6400) // as many as a sync takes
 		expectSource(ann, limiter.SourceWriteBehind)
 		expectSource(bob, limiter.SourceRedis)
 
-		l.syncer.Sync(t.Context())
+		node.syncer.Sync(t.Context())
 		expectSource(bob, limiter.SourceWriteBehind)
 	})
 }
 
-// Calls use several connections, so a reply can include the tokens of calls whose replies are still on their way.
+// Calls use several connections, so a reply can include the tokens of calls whose replies are still on their way. If
+// the deny cache counted these twice, it would reject a request that fits.
 func TestDenyCacheCountsOvertakenCallsOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newTest(t, s, 1)
-		b := strictQuota()
-		b.Limit.Capacity = 4
-		passed := admitted(t, l, 1, b)
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 4, Strict: true})}
+		admitted := sendRequests(t, node, 1, ann)
 
-		release := s.HoldReplies()
+		// Redis charges the second request, but its reply is held back.
+		releaseReply := redis.HoldReplies()
 		overtaken := make(chan int)
-		go func() { overtaken <- admitted(t, l, 1, b) }()
+		go func() { overtaken <- sendRequests(t, node, 1, ann) }()
 		synctest.Wait()
-		s.Replies(nil)
-		passed += admitted(t, l, 3, b)
-		release()
-		passed += <-overtaken
 
-		if passed != 4 {
-			t.Errorf("admitted %d of 5 requests, want the 4 that the limit allows", passed)
+		// Three more requests overtake it.
+		redis.Replies(nil)
+		admitted += sendRequests(t, node, 3, ann)
+		releaseReply()
+		admitted += <-overtaken
+
+		if admitted != 4 {
+			t.Errorf("admitted %d of 5 requests, want the 4 that the limit allows", admitted)
 		}
 	})
 }
@@ -289,18 +308,18 @@ func TestDenyCacheCountsOvertakenCallsOnce(t *testing.T) {
 func TestUsedUpQuotaCostsOneCallPerSecond(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newTest(t, s, 1)
-		b := strictQuota()
-		admitted(t, l, 100, b)
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		ann := strictQuota()
+		sendRequests(t, node, ann.Limit.Capacity, ann)
+		scriptsBefore := redis.Scripts()
 
-		before := s.Scripts()
 		for range 550 {
-			admitted(t, l, 1, b)
+			sendRequest(t, node, ann)
 			wait(10 * time.Millisecond)
 		}
 
-		if got := s.Scripts() - before; got != 5 {
+		if got := redis.Scripts() - scriptsBefore; got != 5 {
 			t.Errorf("Redis ran %d scripts in 5.5 s, want 5", got)
 		}
 	})
@@ -308,42 +327,48 @@ func TestUsedUpQuotaCostsOneCallPerSecond(t *testing.T) {
 
 func TestRejectionByOneQuotaChargesNoOther(t *testing.T) {
 	t.Parallel()
-	withAndWithoutRedis(t, func(t *testing.T, l *Set) {
-		small := limiter.Bucket{Limit: quota("small", 3, limiter.Day), Key: "ann"}
+	withAndWithoutRedis(t, func(t *testing.T, node *Set) {
+		small := limiter.Bucket{Key: "ann", Limit: daily(limiter.Limit{ID: "small", Capacity: 3})}
 		large := largeQuota()
 
-		served := 0
+		admitted := 0
 		for range 5 {
-			served += admitted(t, l, 2, large, small)
+			admitted += sendRequests(t, node, 2, large, small)
 			wait(2 * time.Second) // so that Redis rejects some, and the deny cache others
 		}
 
-		if used := testutil.Must(l.State(large)).Used; served != 3 || used != 3 {
-			t.Errorf("admitted %d and charged %d, want 3", served, used)
+		if used := testutil.Must(node.State(large)).Used; admitted != 3 || used != 3 {
+			t.Errorf("admitted %d and charged %d to the large quota, want the 3 of the small one", admitted, used)
 		}
 	})
 }
 
+// A valid count begins with two whole numbers: the tokens taken, and the tokens refunded.
 func TestValuesOfOtherProgramsAreNoUsage(t *testing.T) {
 	t.Parallel()
-	const key = "rate:test:{q:ann:2027-01}"
+	const countKey = "rate:test:{q:ann:2027-01}:count"
 
-	f := func(key, value string) {
-		synctest.Test(t, func(t *testing.T) {
-			s := fakeredis.New(t)
-			b := strictQuota()
-			_ = s.Set(key, value)
+	f := func(name, key, value string) {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				redis := fakeredis.New(t)
+				ann := strictQuota()
+				_ = redis.Set(key, value)
 
-			served := admitted(t, newWithoutProber(t, s, 1), 120, b)
+				admitted := sendRequests(t, startManualNode(t, redis), 120, ann)
 
-			if bill := billed(t, s, b.Limit, CurrentPeriod); served != 100 || bill != 100 {
-				t.Errorf("with %q in %s: admitted %d and billed %d, want 100", value, key, served, bill)
-			}
+				if bill := billed(t, redis, ann.Limit, CurrentPeriod); admitted != 100 || bill != 100 {
+					t.Errorf("admitted %d and billed %d, want the whole quota of 100", admitted, bill)
+				}
+			})
 		})
 	}
 
-	f(key, "17")
-	for _, value := range []string{"x", "17", "0.017", "-5 0", "5 9", "99999999999999999999 0"} {
-		f(key+":count", value)
-	}
+	f("a similar key", "rate:test:{q:ann:2027-01}", "17")
+	f("no number", countKey, "x")
+	f("one number", countKey, "17")
+	f("a fraction", countKey, "0.017")
+	f("negative", countKey, "-5 0")
+	f("more refunded than taken", countKey, "5 9")
+	f("too large", countKey, "99999999999999999999 0")
 }

@@ -1,6 +1,7 @@
 package quota
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"runtime/debug"
@@ -30,89 +31,110 @@ func TestMain(m *testing.M) {
 // settleWait is long enough for the nodes to recover from a fault, and to report all usage.
 const settleWait = 40 * time.Second
 
-func quota(id string, tokens int, window string) *limiter.Limit {
-	return &limiter.Limit{ID: id, Scope: limiter.ScopeUser, Kind: limiter.Quota, Capacity: tokens, Window: window}
+// monthly returns a quota of Capacity tokens a month for each user. Unless it is set, its ID is "q".
+func monthly(limit limiter.Limit) *limiter.Limit { return quotaPer(limiter.Month, limit) }
+
+// daily is like [monthly], for a day.
+func daily(limit limiter.Limit) *limiter.Limit { return quotaPer(limiter.Day, limit) }
+
+// quotaPer is like [monthly], for any window.
+func quotaPer(window string, limit limiter.Limit) *limiter.Limit {
+	limit.ID = cmp.Or(limit.ID, "q")
+	limit.Scope = limiter.ScopeUser
+	limit.Kind = limiter.Quota
+	limit.Window = window
+	return &limit
 }
 
+// largeQuota returns ann's bucket of a million tokens a month. A node asks Redis for her first request. It admits the
+// following ones by write-behind: without a call, and reports them with its next sync.
 func largeQuota() limiter.Bucket {
-	return limiter.Bucket{Limit: quota("q", 1_000_000, limiter.Month), Key: "ann"}
+	return limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 1_000_000})}
 }
 
-// strictQuota returns a bucket of 100 tokens that asks Redis for each request.
+// strictQuota returns ann's bucket of 100 tokens a month. A node asks Redis for each of her requests.
 func strictQuota() limiter.Bucket {
-	limit := quota("q", 100, limiter.Month)
-	limit.Strict = true
-	return limiter.Bucket{Limit: limit, Key: "ann"}
+	return limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 100, Strict: true})}
 }
 
-// testOptions returns the options of one of several nodes. server is nil for a node without Redis.
-func testOptions(server *fakeredis.Server, members int) Options {
-	o := Options{Now: time.Now, Metrics: limiter.New(limiter.Options{})}
-	if server != nil {
-		o.Redis = server.Connect("")
+// nodeOptions returns the options of one of several members. redis is nil for a node without Redis.
+func nodeOptions(redis *fakeredis.Server, members int) Options {
+	options := Options{Now: time.Now, Metrics: limiter.New(limiter.Options{})}
+	if redis != nil {
+		options.Redis = redis.Connect("")
 	}
 
 	start := time.Now()
-	health := redisclient.NewHealth(o.Redis, redisclient.HealthOptions{
+	health := redisclient.NewHealth(options.Redis, redisclient.HealthOptions{
 		Now: func() int64 { return int64(time.Since(start)) + 1 },
 	})
 
-	o.Health = health
-	o.Cluster = func() limiter.ClusterView {
+	options.Health = health
+	options.Cluster = func() limiter.ClusterView {
 		return limiter.ClusterView{Members: members, Local: !health.IsAvailable()}
 	}
-	return o
+	return options
 }
 
-// newTest returns one of several nodes, which is closed when the test ends.
-func newTest(t testing.TB, server *fakeredis.Server, members int) *Set {
+// newNodeWithoutRedis returns a single node that counts only in its memory.
+func newNodeWithoutRedis() *Set { return New(nodeOptions(nil, 1)) }
+
+// startNode returns a node that takes itself to be the only one. It probes Redis and syncs with it every second, until
+// the test ends.
+func startNode(t *testing.T, redis *fakeredis.Server) *Set {
 	t.Helper()
-	s := New(testOptions(server, members))
-	if server == nil {
-		return s
+	return startCluster(t, redis, 1)[0]
+}
+
+// startCluster is like [startNode], for several nodes that know their number.
+func startCluster(t *testing.T, redis *fakeredis.Server, size int) (nodes []*Set) {
+	t.Helper()
+	for range size {
+		node := New(nodeOptions(redis, size))
+		nodes = append(nodes, node)
+
+		ctx, stop := context.WithCancel(context.Background())
+		var probing sync.WaitGroup
+		probing.Go(func() { node.health.Run(ctx) })
+		t.Cleanup(func() {
+			node.Close()
+			stop()
+			probing.Wait()
+		})
+		synctest.Wait() // the connections are ready
 	}
-
-	ctx, stop := context.WithCancel(context.Background())
-	var probing sync.WaitGroup
-	probing.Go(func() { s.health.Run(ctx) })
-	t.Cleanup(func() {
-		s.Close()
-		stop()
-		probing.Wait()
-	})
-
-	synctest.Wait() // the connections are ready
-	return s
+	return nodes
 }
 
-// newWithoutProber is like newTest, but the node neither probes nor syncs by itself. So long times pass quickly.
-func newWithoutProber(t testing.TB, server *fakeredis.Server, members int) *Set {
+// startManualNode is like [startNode], but the node neither probes nor syncs by itself. So an outage lasts until the
+// test ends it, and long times pass quickly.
+func startManualNode(t *testing.T, redis *fakeredis.Server) *Set {
 	t.Helper()
-	s := newSet(testOptions(server, members))
-	s.running.Go(func() { s.batcher.Run(s.ctx) })
-	_ = watcher{s}.Prepare(s.ctx)
-	t.Cleanup(s.Close)
-	return s
+	return startManualCluster(t, redis, 1)[0]
 }
 
-func threeNodes(t *testing.T, server *fakeredis.Server) []*Set {
+// startManualCluster is like [startManualNode], for several nodes that know their number.
+func startManualCluster(t *testing.T, redis *fakeredis.Server, size int) (nodes []*Set) {
 	t.Helper()
-	return []*Set{newTest(t, server, 3), newTest(t, server, 3), newTest(t, server, 3)}
+	for range size {
+		node := newSet(nodeOptions(redis, size))
+		nodes = append(nodes, node)
+
+		node.running.Go(func() { node.batcher.Run(node.ctx) })
+		_ = watcher{node}.Prepare(node.ctx)
+		t.Cleanup(node.Close)
+	}
+	return nodes
 }
 
-func threeWithoutProbers(t *testing.T, server *fakeredis.Server) []*Set {
-	t.Helper()
-	return []*Set{newWithoutProber(t, server, 3), newWithoutProber(t, server, 3), newWithoutProber(t, server, 3)}
-}
-
-// withAndWithoutRedis runs a test in virtual time.
+// withAndWithoutRedis runs a test twice in virtual time: with a node that has no Redis, and with one that has.
 func withAndWithoutRedis(t *testing.T, test func(t *testing.T, node *Set)) {
 	t.Helper()
 	t.Run("local", func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) { test(t, newTest(t, nil, 1)) })
+		synctest.Test(t, func(t *testing.T) { test(t, newNodeWithoutRedis()) })
 	})
 	t.Run("redis", func(t *testing.T) {
-		synctest.Test(t, func(t *testing.T) { test(t, newTest(t, fakeredis.New(t), 1)) })
+		synctest.Test(t, func(t *testing.T) { test(t, startNode(t, fakeredis.New(t))) })
 	})
 }
 
@@ -122,89 +144,108 @@ func wait(d time.Duration) {
 	synctest.Wait()
 }
 
-// outage makes a node decide locally until end is called. Then Redis is available again.
-func outage(s *Set) (end func()) {
-	for range redisclient.FailuresToOpen {
-		s.health.Report(errors.New("connection refused"))
+// delayBy returns a fault that delays all data.
+func delayBy(d time.Duration) fakeredis.Fault {
+	return func(data []byte) ([]byte, bool) {
+		time.Sleep(d)
+		return data, true
 	}
+}
+
+// breakConnection is a fault that closes a connection instead of transmitting the data.
+func breakConnection([]byte) (transmitted []byte, open bool) { return nil, false }
+
+// beginOutage opens the circuit breakers of the nodes, as failed calls do, so that they decide locally. endOutage
+// returns them to Redis, and reports what they have admitted meanwhile.
+func beginOutage(nodes ...*Set) (endOutage func()) {
+	for _, node := range nodes {
+		for range redisclient.FailuresToOpen {
+			node.health.Report(errors.New("connection refused"))
+		}
+	}
+
 	return func() {
-		if !s.health.Recover(s.ctx) {
-			panic("Redis is still unavailable")
+		for _, node := range nodes {
+			if !node.health.Recover(node.ctx) {
+				panic("Redis is still unavailable")
+			}
 		}
 	}
 }
 
-func outageOfAll(nodes []*Set) (end func()) {
-	var ends []func()
-	for _, s := range nodes {
-		ends = append(ends, outage(s))
-	}
-	return func() {
-		for _, end := range ends {
-			end()
-		}
-	}
+// endOutageWithoutSync returns a node to Redis, but leaves its usage unreported. That is what the first requests after
+// an outage find.
+func endOutageWithoutSync(node *Set) {
+	dirty := node.dirty
+	node.dirty = map[*counter]struct{}{}
+	node.health.Recover(node.ctx)
+	node.dirty = dirty
 }
 
-// endOutageWithoutSync closes the breaker, as if requests came before the dirty counters are sent.
-func endOutageWithoutSync(s *Set) {
-	dirty := s.dirty
-	s.dirty = map[*counter]struct{}{}
-	s.health.Recover(s.ctx)
-	s.dirty = dirty
+// sendRequest checks one request, which needs tokens from all of the buckets.
+func sendRequest(t testing.TB, node *Set, buckets ...limiter.Bucket) limiter.Decision {
+	return node.Check(t.Context(), buckets, nil)
 }
 
-// admitted counts how many of n checks pass.
-func admitted(t testing.TB, s *Set, n int, buckets ...limiter.Bucket) (count int) {
+// sendRequests checks n requests without a pause, and returns how many were admitted.
+func sendRequests(t testing.TB, node *Set, n int, buckets ...limiter.Bucket) (admitted int) {
 	for range n {
-		if s.Check(t.Context(), buckets, nil).Allowed {
-			count++
+		if sendRequest(t, node, buckets...).Allowed {
+			admitted++
 		}
 	}
-	return count
+	return admitted
 }
 
-// reserved is a decision with the reservations of its request.
-type reserved struct {
+// openRequest is a request that has been checked, and whose reservations are not settled yet.
+type openRequest struct {
 	limiter.Decision
 
-	list []limiter.Reservation
+	reservations []limiter.Reservation
 }
 
-func reserve(ctx context.Context, s *Set, buckets []limiter.Bucket) *reserved {
-	r := &reserved{}
-	r.Decision = s.Check(ctx, buckets, &r.list)
+// reserve checks a request, and keeps its reservations so that the test can commit or refund them.
+func reserve(t *testing.T, node *Set, buckets ...limiter.Bucket) *openRequest {
+	r := &openRequest{}
+	r.Decision = node.Check(t.Context(), buckets, &r.reservations)
 	return r
 }
 
 // commitCost ends a request that was served, and has reported its cost.
-func (r *reserved) commitCost(cost int) {
-	for i := range r.list {
-		r.list[i].CommitCost(cost, true)
+func (r *openRequest) commitCost(cost int) {
+	for i := range r.reservations {
+		r.reservations[i].CommitCost(cost, true)
+	}
+}
+
+// commitUnknownCost ends a request that was served, but has reported no cost.
+func (r *openRequest) commitUnknownCost() {
+	for i := range r.reservations {
+		r.reservations[i].CommitCost(0, false)
 	}
 }
 
 // refund ends a request that was not served.
-func (r *reserved) refund() {
-	for i := range r.list {
-		r.list[i].Refund()
+func (r *openRequest) refund() {
+	for i := range r.reservations {
+		r.reservations[i].Refund()
 	}
 }
 
-// leftInRedis returns how many tokens of a quota a new node finds.
-func leftInRedis(t *testing.T, server *fakeredis.Server, b limiter.Bucket) int {
+// usedInRedis returns how many tokens of a bucket are used, as a new node finds it.
+func usedInRedis(t *testing.T, redis *fakeredis.Server, bucket limiter.Bucket) int {
 	t.Helper()
-	state, err := newWithoutProber(t, server, 1).State(b)
+	state, err := startManualNode(t, redis).State(bucket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return b.Limit.Capacity - state.Used
+	return state.Used
 }
 
 // billed returns the sum of what Redis lists for the callers of a quota in a period.
-func billed(t *testing.T, server *fakeredis.Server, limit *limiter.Limit, period string) (sum int) {
+func billed(t *testing.T, redis *fakeredis.Server, limit *limiter.Limit, period string) (sum int) {
 	t.Helper()
-	usage, err := newWithoutProber(t, server, 1).ListUsage(t.Context(), UsageQuery{
+	usage, err := startManualNode(t, redis).ListUsage(t.Context(), UsageQuery{
 		Quota:    limit,
 		Period:   period,
 		Top:      1_000_000,
@@ -220,31 +261,39 @@ func billed(t *testing.T, server *fakeredis.Server, limit *limiter.Limit, period
 	return sum
 }
 
+// stepToEndOfPeriod sets the clock of Redis so that the current period of a quota has this much time left.
+func stepToEndOfPeriod(redis *fakeredis.Server, limit *limiter.Limit, timeLeft time.Duration) {
+	redis.StepClock(PeriodAt(limit, redis.Now()).End.Sub(redis.Now()) - timeLeft)
+}
+
 // padNextSync adds counters that fill a sync like further callers, but that cost the test no scripts.
-func padNextSync(s *Set, counters int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func padNextSync(node *Set, counters int) {
+	node.mu.Lock()
+	defer node.mu.Unlock()
 
 	for i := range counters {
-		s.dirty[&counter{entry: entry{key: strconv.Itoa(i)}}] = struct{}{}
+		node.dirty[&counter{entry: entry{key: strconv.Itoa(i)}}] = struct{}{}
 	}
 }
 
 // startCheck returns the call for a request, which the test must send or complete. It returns nil if the node has
 // decided without a call.
-func startCheck(s *Set, buckets ...limiter.Bucket) *call {
+func startCheck(node *Set, buckets ...limiter.Bucket) *call {
 	c := newCall()
-	if isDecided := s.decideWithoutCall(c, buckets, s.view()); isDecided {
+	if isDecided := node.decideWithoutCall(c, buckets, node.view()); isDecided {
 		return nil
 	}
 	return c
 }
 
 // startSync returns the report that a sync would send now. The test must send or complete it.
-func startSync(s *Set) *call { return s.takeDirty(s.dirtyCounters(), s.view()) }
+func startSync(node *Set) *call { return node.takeDirty(node.dirtyCounters(), node.view()) }
 
 // runInRedis lets Redis run a call, without telling the node of the reply.
-func runInRedis(t *testing.T, s *Set, c *call) {
+func runInRedis(t *testing.T, node *Set, c *call) {
 	t.Helper()
-	s.redis.Run(t.Context(), s.script, []redisclient.Call{s.newScript(t.Context(), c.items)})
+	node.redis.Run(t.Context(), node.script, []redisclient.Call{node.newScript(t.Context(), c.items)})
 }
+
+// failCall completes a call for one bucket with an error.
+func failCall(node *Set, c *call, err error) { node.complete(c, []reply{{err: err}}) }

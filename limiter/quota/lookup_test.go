@@ -13,74 +13,82 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func expectRead(t *testing.T, l *Set, b limiter.Bucket, want int) {
+// expectRead checks the usage that [Set.Read] returns for a bucket.
+func expectRead(t *testing.T, node *Set, bucket limiter.Bucket, wantUsed int) {
 	t.Helper()
-	usage, err := l.Read([]limiter.Bucket{b})
-	if err != nil || usage[0].Used != want {
-		t.Fatalf("got %v and %v, want %d used", usage, err, want)
+	usage, err := node.Read([]limiter.Bucket{bucket})
+	if err != nil || usage[0].Used != wantUsed {
+		t.Fatalf("got %v and %v, want %d used", usage, err, wantUsed)
 	}
 }
 
+// A read reports the node's usage to Redis, so that the next read shows no less, whichever node it reaches.
 func TestReadNeverGoesBackOnAnotherNode(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		nodes := threeNodes(t, s)
-		b := largeQuota()
+		redis := fakeredis.New(t)
+		nodes := startCluster(t, redis, 3)
+		ann := largeQuota()
 
-		for i := 1; i <= 30; i++ {
-			admitted(t, nodes[i%3], 5, b)
-			expectRead(t, nodes[i%3], b, 5*i)
-			expectRead(t, nodes[(i+1)%3], b, 5*i)
+		for round := 1; round <= 30; round++ {
+			node, nextNode := nodes[round%3], nodes[(round+1)%3]
+			sendRequests(t, node, 5, ann)
+
+			expectRead(t, node, ann, 5*round)
+			expectRead(t, nextNode, ann, 5*round)
 			wait(100 * time.Millisecond)
 		}
 
-		if got := billed(t, s, b.Limit, CurrentPeriod); got != 150 {
+		if got := billed(t, redis, ann.Limit, CurrentPeriod); got != 5*30 {
 			t.Errorf("billed %d, want 150", got)
 		}
 	})
 }
 
+// A read must include usage that a slow sync is still carrying to Redis.
 func TestReadWaitsForTheSyncThatItOvertakes(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newWithoutProber(t, s, 1)
-		b := largeQuota()
-		admitted(t, l, 10, b)
+		redis := fakeredis.New(t)
+		node := startManualNode(t, redis)
+		ann := largeQuota()
+		sendRequests(t, node, 10, ann)
 
-		s.Requests(func(request []byte) ([]byte, bool) {
+		// Only calls that report usage are delayed.
+		redis.Requests(func(request []byte) ([]byte, bool) {
 			if bytes.Contains(request, []byte("Report")) {
-				time.Sleep(l.redis.Timeout / 2)
+				time.Sleep(node.redis.Timeout / 2)
 			}
 			return request, true
 		})
-		go l.syncer.Sync(t.Context())
+		go node.syncer.Sync(t.Context())
 		synctest.Wait()
 
-		expectRead(t, l, b, 10)
+		expectRead(t, node, ann, 10)
 	})
 }
 
 func TestReadLeavesNoTrace(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newWithoutProber(t, s, 1)
-		b := largeQuota()
-		admitted(t, l, 10, b)
-		keys := len(s.Keys())
+		redis := fakeredis.New(t)
+		node := startManualNode(t, redis)
+		ann := largeQuota()
+		sendRequests(t, node, 10, ann)
+		keysBefore := len(redis.Keys())
 
-		expectRead(t, l, limiter.Bucket{Limit: b.Limit, Key: "idle"}, 0)
-		if len(s.Keys()) != keys || l.counters.Len() != 1 {
-			t.Errorf("got %d buckets and the keys %q, want none for the idle caller", l.counters.Len(), s.Keys())
+		// Reading an unknown caller stores nothing, in Redis or on the node.
+		expectRead(t, node, limiter.Bucket{Key: "idle", Limit: ann.Limit}, 0)
+		if len(redis.Keys()) != keysBefore || node.counters.Len() != 1 {
+			t.Errorf("got %d counters and the keys %q, want only ann's", node.counters.Len(), redis.Keys())
 		}
 
-		expectRead(t, l, limiter.Bucket{Limit: b.Limit.WithNumber(3), Key: b.Key}, 10)
-		before := s.Scripts()
-		if got := admitted(t, l, 10, b); got != 10 || s.Scripts() != before {
-			t.Errorf("admitted %d with %d calls after a read with another number, want 10 with 0",
-				got, s.Scripts()-before)
+		// Reading with another quota does not interrupt the write-behind for the real one.
+		expectRead(t, node, limiter.Bucket{Key: "ann", Limit: ann.Limit.WithNumber(3)}, 10)
+		scriptsBefore := redis.Scripts()
+		admitted := sendRequests(t, node, 10, ann)
+		if calls := redis.Scripts() - scriptsBefore; admitted != 10 || calls != 0 {
+			t.Errorf("admitted %d with %d calls, want 10 with none", admitted, calls)
 		}
 	})
 }
@@ -88,25 +96,25 @@ func TestReadLeavesNoTrace(t *testing.T) {
 func TestReadFailsPromptlyWhileRedisIsFrozen(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newWithoutProber(t, s, 1)
-		b := largeQuota()
-		admitted(t, l, 10, b)
+		redis := fakeredis.New(t)
+		node := startManualNode(t, redis)
+		ann := largeQuota()
+		sendRequests(t, node, 10, ann)
 
-		release := s.HoldReplies()
-		defer release()
+		releaseReplies := redis.HoldReplies()
+		defer releaseReplies()
 		for range 20 {
 			start := time.Now()
-			_, err := l.Read([]limiter.Bucket{b})
-			if took := time.Since(start); !errors.Is(err, limiter.ErrUsageUnknown) || took > 2*l.redis.Timeout {
-				t.Fatalf("got %v after %v, want an error after %v", err, took, l.redis.Timeout)
+			_, err := node.Read([]limiter.Bucket{ann})
+			if took := time.Since(start); !errors.Is(err, limiter.ErrUsageUnknown) || took > 2*node.redis.Timeout {
+				t.Fatalf("got %v after %v, want ErrUsageUnknown within two timeouts", err, took)
 			}
 		}
-		wait(2 * l.redis.SetupTimeout)
-		release()
 
-		// The first read has carried the usage, and its reply was lost.
-		expectRead(t, l, b, 10)
+		// The first read has carried the unreported usage. Although its reply is lost, that usage counts once.
+		wait(2 * node.redis.SetupTimeout) // the node gives up on the calls
+		releaseReplies()
+		expectRead(t, node, ann, 10)
 	})
 }
 
@@ -114,114 +122,128 @@ func TestReadFailsPromptlyWhileRedisIsFrozen(t *testing.T) {
 func TestLookupCountsUnreportedUsageOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := threeNodes(t, fakeredis.New(t))[0]
-		b := largeQuota()
-		admitted(t, l, 10, b)
+		node := startCluster(t, fakeredis.New(t), 3)[0]
+		ann := largeQuota()
+		sendRequests(t, node, 10, ann)
 
-		lookup := l.startRead([]limiter.Bucket{b}, l.view())
-		admitted(t, l, 5, b)
-		l.sendNow(lookup)
+		// These are the steps of a lookup, with five requests between them.
+		lookup := node.startRead([]limiter.Bucket{ann}, node.view())
+		sendRequests(t, node, 5, ann)
+		node.sendNow(lookup)
+		got := node.stateOf(lookup.items[0].counter, ann.Limit, node.view())
 
-		if got := l.stateOf(lookup.items[0].counter, b.Limit, l.view()).Used; got != 15 {
-			t.Errorf("got %d used, want 15", got)
+		if got.Used != 15 {
+			t.Errorf("got %d used, want 15", got.Used)
 		}
 	})
 }
 
 // Tokens that an operator refunds are available on all nodes, even on one that has cached the old state.
-func TestRefund(t *testing.T) {
+func TestRefundReachesAllNodesOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		a := newTest(t, s, 1)
-		b := newTest(t, s, 1)
-		bucket := strictQuota()
-		admitted(t, a, 60, bucket)
-		admitted(t, b, 40, bucket)
+		redis := fakeredis.New(t)
+		nodeA := startNode(t, redis)
+		nodeB := startNode(t, redis)
+		ann := strictQuota()
+		sendRequests(t, nodeA, 60, ann)
+		sendRequests(t, nodeB, 40, ann) // all 100 tokens are used
 
-		if state := testutil.Must(a.Refund(bucket, 30)); state.Used != 70 || state.Remaining != 30 {
-			t.Errorf("got %+v after 30 of 100 were returned", state)
+		if got := testutil.Must(nodeA.Refund(ann, 30)); got.Used != 70 || got.Remaining != 30 {
+			t.Errorf("after a refund of 30 got %+v, want 70 used and 30 remaining", got)
 		}
+
 		wait(time.Second) // the cached denial has expired
-		if got := admitted(t, b, 50, bucket); got != 30 {
-			t.Errorf("the other node admits %d, want 30", got)
+		if got := sendRequests(t, nodeB, 50, ann); got != 30 {
+			t.Errorf("node B admits %d, want 30", got)
 		}
-		if got := admitted(t, a, 50, bucket); got != 0 {
-			t.Errorf("then the first node admits %d, want 0", got)
+		if got := sendRequests(t, nodeA, 50, ann); got != 0 {
+			t.Errorf("then node A admits %d, want 0", got)
 		}
-		if state := testutil.Must(a.Refund(bucket, 1000)); state.Used != 0 {
-			t.Errorf("got %+v after all were returned", state)
+
+		if got := testutil.Must(nodeA.Refund(ann, 1000)); got.Used != 0 {
+			t.Errorf("after a refund of more than was used got %+v, want 0 used", got)
 		}
 	})
 }
 
-func TestRefundWithoutRedis(t *testing.T) {
+func TestRefundWithoutRedisGivesBackOnlyWhatWasUsed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newTest(t, nil, 1)
-		b := strictQuota()
-		admitted(t, l, 10, b)
+		node := newNodeWithoutRedis()
+		ann := strictQuota()
+		sendRequests(t, node, 10, ann)
 
-		testutil.Must(l.Refund(b, 1000))
+		testutil.Must(node.Refund(ann, 1000))
 
-		if got := admitted(t, l, 200, b); got != 100 {
+		if got := sendRequests(t, node, 200, ann); got != 100 {
 			t.Errorf("admitted %d after the refund, want the quota of 100", got)
 		}
 	})
 }
 
-// The operator is told to look up the usage and repeat the refund, so the node must neither repeat nor undo it.
+// If an operator's refund gets no reply, the operator is told to look up the usage and repeat the refund if necessary.
+// So the node must neither repeat nor undo it.
 func TestUnconfirmedRefundRunsAtMostOnce(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		f := func(lost string, setFault func(*fakeredis.Server, fakeredis.Fault), wantUsed int) {
-			s := fakeredis.New(t)
-			node := newTest(t, s, 1)
-			b := strictQuota()
-			admitted(t, node, 50, b)
+		tests := []struct {
+			lost     string
+			setFault func(*fakeredis.Server, fakeredis.Fault)
+			wantUsed int
+		}{
+			{lost: "call", setFault: (*fakeredis.Server).Requests, wantUsed: 50 + 1},
+			{lost: "reply", setFault: (*fakeredis.Server).Replies, wantUsed: 50 - 20 + 1},
+		}
+		for _, test := range tests {
+			redis := fakeredis.New(t)
+			node := startNode(t, redis)
+			ann := strictQuota()
+			sendRequests(t, node, 50, ann)
 
+			// A refund first looks up the usage. All messages after that are lost.
 			var messages atomic.Int64
-			setFault(s, func(data []byte) ([]byte, bool) {
-				if messages.Add(1) == 1 { // the lookup
+			test.setFault(redis, func(data []byte) ([]byte, bool) {
+				if messages.Add(1) == 1 {
 					return data, true
 				}
-				return nil, true
+				return fakeredis.Lose(data)
 			})
-			_, err := node.Refund(b, 20)
-			if !errors.Is(err, limiter.ErrRefundUnconfirmed) {
-				t.Errorf("lost %s: got the error %v, want ErrRefundUnconfirmed", lost, err)
+			if _, err := node.Refund(ann, 20); !errors.Is(err, limiter.ErrRefundUnconfirmed) {
+				t.Errorf("lost %s: got the error %v, want ErrRefundUnconfirmed", test.lost, err)
 			}
 
-			setFault(s, nil)
+			// The next call would carry a repetition or a rollback.
+			test.setFault(redis, nil)
 			wait(settleWait)
-			admitted(t, node, 1, b)
+			sendRequest(t, node, ann)
 
-			if used := 100 - leftInRedis(t, s, b); used != wantUsed {
-				t.Errorf("lost %s: %d tokens are used, want %d", lost, used, wantUsed)
+			if got := usedInRedis(t, redis, ann); got != test.wantUsed {
+				t.Errorf("lost %s: %d tokens are used, want %d", test.lost, got, test.wantUsed)
 			}
 		}
-		f("call", (*fakeredis.Server).Requests, 51)
-		f("reply", (*fakeredis.Server).Replies, 31)
 	})
 }
 
-// An operator refunds tokens on a node that has no Redis, and has never seen the caller.
+// An operator refunds tokens on a node that has no Redis, and has never seen the caller. The refund fails, and does not
+// take effect later either.
 func TestRefundDuringOutageFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		served := newWithoutProber(t, s, 1)
-		operated := newWithoutProber(t, s, 1)
-		b := limiter.Bucket{Limit: quota("q", 1000, limiter.Month), Key: "ann", Cost: 900}
-		admitted(t, served, 1, b)
-		end := outage(operated)
-		_, err := operated.Refund(b, 500)
-		if !errors.Is(err, limiter.ErrUsageUnknown) {
+		redis := fakeredis.New(t)
+		callersNode := startManualNode(t, redis)
+		operatorsNode := startManualNode(t, redis)
+		ann := limiter.Bucket{Key: "ann", Cost: 900, Limit: monthly(limiter.Limit{Capacity: 1000})}
+		sendRequest(t, callersNode, ann)
+
+		endOutage := beginOutage(operatorsNode)
+		if _, err := operatorsNode.Refund(ann, 500); !errors.Is(err, limiter.ErrUsageUnknown) {
 			t.Errorf("got %v, want %v", err, limiter.ErrUsageUnknown)
 		}
-		end()
-		operated.syncer.Sync(t.Context()) // a second later
-		if got := testutil.Must(served.State(b)).Used; got != 900 {
-			t.Errorf("%d tokens are used, want 900", got)
+
+		endOutage()
+		operatorsNode.syncer.Sync(t.Context()) // as a node does every second
+		if got := testutil.Must(callersNode.State(ann)).Used; got != 900 {
+			t.Errorf("%d tokens are used, want still 900", got)
 		}
 	})
 }

@@ -1,7 +1,7 @@
 package quota
 
 import (
-	"fmt"
+	"cmp"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -12,174 +12,259 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// A quota is used up exactly. All of it is available again when the next day begins in its time zone.
+const (
+	berlin = "Europe/Berlin"
+
+	// minuteLayout is how the tests write a local time.
+	minuteLayout = "2006-01-02 15:04"
+)
+
+// parseTime returns a local time such as "2027-01-31 23:59" in a time zone.
+func parseTime(zone, text string) time.Time {
+	return testutil.Must(time.ParseInLocation(minuteLayout, text, testutil.Must(time.LoadLocation(zone))))
+}
+
+// A quota is used up exactly. All of it is available again when the next period begins in its time zone.
 func TestQuotaBeginsAgainAtMidnight(t *testing.T) {
 	t.Parallel()
-	f := func(start string, window string, wantWait time.Duration) {
+	f := func(timeInBerlin, window string, wantWait time.Duration) {
 		t.Helper()
-		t.Run(testutil.CaseName(start), func(t *testing.T) {
+		t.Run(testutil.CaseName(timeInBerlin), func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
-				s := fakeredis.New(t)
-				berlin, err := time.LoadLocation("Europe/Berlin")
-				if err != nil {
-					t.Fatal(err)
+				now := parseTime(berlin, timeInBerlin)
+				redis := fakeredis.New(t)
+				redis.StepClock(now.Sub(redis.Now()))
+				node := startManualNode(t, redis)
+				limit := quotaPer(window, limiter.Limit{Capacity: 10, TimeZone: now.Location()})
+				ann := limiter.Bucket{Key: "ann", Limit: limit}
+
+				if got := sendRequests(t, node, 15, ann); got != 10 {
+					t.Errorf("admitted %d, want the quota of 10", got)
 				}
-				now, err := time.ParseInLocation("2006-01-02 15:04", start, berlin)
-				if err != nil {
-					t.Fatal(err)
+				rejection := sendRequest(t, node, ann)
+				if rejection.RetryAfter.Round(time.Second) != wantWait || rejection.Limit != limit {
+					t.Errorf("got %+v, want to wait for %s", rejection, wantWait)
 				}
-				s.StepClock(now.Sub(s.Now()))
-				l := newWithoutProber(t, s, 1) // it would probe 90,000 times a day
-				b := limiter.Bucket{Limit: quota("q", 10, window), Key: "ann"}
-				b.Limit.TimeZone = berlin
-				if got := admitted(t, l, 15, b); got != 10 {
-					t.Errorf("admitted %d of a quota of 10", got)
+
+				wait(rejection.RetryAfter - 2*time.Second)
+				if sendRequest(t, node, ann).Allowed {
+					t.Error("a request is admitted 2 s before midnight")
 				}
-				d := l.Check(t.Context(), []limiter.Bucket{b}, nil)
-				if d.RetryAfter.Round(time.Second) != wantWait || d.Limit != b.Limit {
-					t.Errorf("%s: got %+v, want to wait for %s", start, d, wantWait)
-				}
-				wait(d.RetryAfter - 2*time.Second)
-				if got := admitted(t, l, 1, b); got != 0 {
-					t.Error("a request is admitted before the end")
-				}
+
 				wait(4 * time.Second)
-				if got := admitted(t, l, 15, b); got != 10 {
-					t.Errorf("admitted %d after the end, want 10", got)
+				if got := sendRequests(t, node, 15, ann); got != 10 {
+					t.Errorf("admitted %d after midnight, want 10", got)
 				}
 			})
 		})
 	}
+
 	f("2026-12-17 18:00", limiter.Day, 6*time.Hour)
 	f("2026-03-29 00:00", limiter.Day, 23*time.Hour) // daylight saving time begins
 	f("2026-10-25 00:00", limiter.Day, 25*time.Hour) // and ends
+
 	f("2026-12-31 23:59", limiter.Month, time.Minute)
-	f("2028-02-28 23:00", limiter.Month, 25*time.Hour)
-	f("2026-12-27 18:00", limiter.Week, 6*time.Hour) // a Sunday
-	f("2026-12-31 00:00", limiter.Week, 4*24*time.Hour)
-	f("2027-01-04 00:00", limiter.Week, 7*24*time.Hour)
+	f("2028-02-28 23:00", limiter.Month, 25*time.Hour) // a leap year
+
+	f("2026-12-27 18:00", limiter.Week, 6*time.Hour)    // a Sunday
+	f("2026-12-31 00:00", limiter.Week, 4*24*time.Hour) // a Thursday
+	f("2027-01-04 00:00", limiter.Week, 7*24*time.Hour) // a Monday
 }
 
-// In some countries, daylight saving time begins at midnight, so that day begins at 01:00.
+// In some countries, daylight saving time begins at midnight, so the clocks go from 23:59 to 01:00. The day before
+// still ends at that moment.
 func TestQuotaOnDayWithoutMidnight(t *testing.T) {
 	t.Parallel()
-	f := func(zone, now string) {
+	f := func(zone, localTime string) {
 		t.Helper()
-		t.Run(testutil.CaseName(zone), func(t *testing.T) {
-			t.Helper()
-			location, err := time.LoadLocation(zone)
-			if err != nil {
-				t.Fatal(err)
-			}
-			start, err := time.ParseInLocation(time.DateTime, now, location)
-			if err != nil {
-				t.Fatal(err)
-			}
-			l := quota("q", 1, limiter.Day)
-			l.TimeZone = location
-			if got := PeriodAt(l, start).End.Sub(start); got != 30*time.Minute {
-				t.Errorf("%s: the day ends in %s, want 30m", zone, got)
-			}
-		})
+		now := parseTime(zone, localTime)
+		limit := daily(limiter.Limit{Capacity: 1, TimeZone: now.Location()})
+
+		if got := PeriodAt(limit, now).End.Sub(now); got != 30*time.Minute {
+			t.Errorf("%s at %s: the day ends in %s, want 30m", zone, localTime, got)
+		}
 	}
-	f("America/Santiago", "2026-09-05 23:30:00")
-	f("America/Havana", "2026-03-07 23:30:00")
+
+	f("America/Santiago", "2026-09-05 23:30")
+	f("America/Havana", "2026-03-07 23:30")
 }
 
-func TestFindPeriod(t *testing.T) {
+func TestPeriodIsFoundByItsNameOrAsCurrentOrPrevious(t *testing.T) {
 	t.Parallel()
-	f := func(zone, scope, window, now, name, want string) {
-		t.Helper()
-		t.Run(testutil.CaseName(now+" "+name), func(t *testing.T) {
-			t.Helper()
-			location, err := time.LoadLocation(zone)
-			if err != nil {
-				t.Fatal(err)
-			}
-			at, err := time.ParseInLocation("2006-01-02 15:04", now, location)
+	const day = 24 * time.Hour
+
+	tests := []struct {
+		name          string
+		zone          string // Berlin by default
+		scope, window string
+		now, asked    string
+
+		wantName, wantStart string
+		wantLength          time.Duration
+	}{
+		{
+			name:  "the first minute of a month",
+			scope: limiter.ScopeUser, window: limiter.Month, now: "2027-01-01 00:00", asked: "current",
+			wantName: "2027-01", wantStart: "2027-01-01 00:00", wantLength: 31 * day,
+		},
+		{
+			name:  "the month before a new year",
+			scope: limiter.ScopeUser, window: limiter.Month, now: "2027-01-01 00:00", asked: "previous",
+			wantName: "2026-12", wantStart: "2026-12-01 00:00", wantLength: 31 * day,
+		},
+		{
+			name:  "February, on the 31st of March",
+			scope: limiter.ScopeUser, window: limiter.Month, now: "2027-03-31 23:59", asked: "2027-02",
+			wantName: "2027-02", wantStart: "2027-02-01 00:00", wantLength: 28 * day,
+		},
+		{
+			name:  "at the end of a month of 31 days and an hour",
+			scope: limiter.ScopeClaim, window: limiter.Month, now: "2026-10-31 23:59", asked: "previous",
+			wantName: "2026-09", wantStart: "2026-09-01 00:00", wantLength: 30 * day,
+		},
+		{
+			name:  "the month of an address, on the first day after it",
+			scope: limiter.ScopeIP, window: limiter.Month, now: "2027-01-01 23:00", asked: "previous",
+			wantName: "2026-12", wantStart: "2026-12-01 00:00", wantLength: 31 * day,
+		},
+		{
+			name:  "a week that spans two years",
+			scope: limiter.ScopeUser, window: limiter.Week, now: "2027-01-04 00:00", asked: "previous",
+			wantName: "2026-W53", wantStart: "2026-12-28 00:00", wantLength: 7 * day,
+		},
+		{
+			name:  "in the last minute of that week",
+			scope: limiter.ScopeUser, window: limiter.Week, now: "2027-01-03 23:59", asked: "previous",
+			wantName: "2026-W52", wantStart: "2026-12-21 00:00", wantLength: 7 * day,
+		},
+		{
+			name:  "the day on which daylight saving time begins",
+			scope: limiter.ScopeUser, window: limiter.Day, now: "2026-03-30 00:30", asked: "previous",
+			wantName: "2026-03-29", wantStart: "2026-03-29 00:00", wantLength: 23 * time.Hour,
+		},
+		{
+			name:  "the day of an address, at the end of a day of 25 hours",
+			scope: limiter.ScopeIP, window: limiter.Day, now: "2026-10-25 23:59", asked: "previous",
+			wantName: "2026-10-24", wantStart: "2026-10-24 00:00", wantLength: day,
+		},
+		{
+			name:  "a day without midnight",
+			zone:  "America/Santiago",
+			scope: limiter.ScopeUser, window: limiter.Day, now: "2026-09-07 12:00", asked: "previous",
+			wantName: "2026-09-06", wantStart: "2026-09-06 01:00", wantLength: 23 * time.Hour,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			now := parseTime(cmp.Or(test.zone, berlin), test.now)
+			limit := quotaPer(test.window, limiter.Limit{TimeZone: now.Location()})
+			limit.Scope = test.scope
+
+			got, err := findPeriod(limit, test.asked, now.UTC())
 			if err != nil {
 				t.Fatal(err)
 			}
 
-			limit := &limiter.Limit{Kind: limiter.Quota, Scope: scope, Window: window, TimeZone: location}
-			period, err := findPeriod(limit, name, at.UTC())
-			got := fmt.Sprint(period.Name, " from ", period.Start.Format("01-02 15:04"), " for ",
-				period.End.Sub(period.Start).Hours())
-			if err != nil {
-				got = err.Error()
-			}
-			if !strings.Contains(got, want) {
-				t.Errorf("got %q, want %q", got, want)
+			start, length := got.Start.Format(minuteLayout), got.End.Sub(got.Start)
+			if got.Name != test.wantName || start != test.wantStart || length != test.wantLength {
+				t.Errorf("got %s from %s for %s, want %s from %s for %s",
+					got.Name, start, length, test.wantName, test.wantStart, test.wantLength)
 			}
 		})
 	}
-
-	const berlin = "Europe/Berlin"
-	f(berlin, limiter.ScopeUser, limiter.Month, "2027-01-01 00:00", "current", "2027-01 from 01-01 00:00 for 744")
-	f(berlin, limiter.ScopeUser, limiter.Month, "2027-01-01 00:00", "previous", "2026-12 from 12-01 00:00 for 744")
-	f(berlin, limiter.ScopeUser, limiter.Month, "2027-03-31 23:59", "2027-02", "2027-02 from 02-01 00:00 for 672")
-	f(berlin, limiter.ScopeClaim, limiter.Month, "2026-10-31 23:59", "previous", "2026-09 from") // 31 days and an hour
-	f(berlin, limiter.ScopeUser, limiter.Week, "2027-01-04 00:00", "previous", "2026-W53 from 12-28 00:00 for 168")
-	f(berlin, limiter.ScopeUser, limiter.Week, "2027-01-03 23:59", "previous", "2026-W52 from 12-21 00:00 for 168")
-	f(berlin, limiter.ScopeUser, limiter.Day, "2026-03-30 00:30", "previous", "2026-03-29 from 03-29 00:00 for 23")
-	f(berlin, limiter.ScopeIP, limiter.Day, "2026-10-25 23:59", "previous", "2026-10-24 from")
-	f("America/Santiago", limiter.ScopeUser, limiter.Day, "2026-09-07 12:00", "previous",
-		"2026-09-06 from 09-06 01:00 for 23")
-
-	f(berlin, limiter.ScopeUser, limiter.Month, "2027-01-15 12:00", "2026-11",
-		`must be 2027-01 (current) or 2026-12 (previous), got "2026-11"`)
-	f(berlin, limiter.ScopeUser, limiter.Month, "2027-01-15 12:00", "2027-02",
-		"must be 2027-01 (current) or 2026-12 (previous)")
-	f(berlin, limiter.ScopeUser, limiter.Month, "2027-01-15 12:00", "2027-01-15",
-		"must be 2027-01 (current) or 2026-12 (previous)")
-	f(berlin, limiter.ScopeIP, limiter.Month, "2027-01-01 23:00", "previous", "2026-12 from")
-	f(berlin, limiter.ScopeHeader, limiter.Month, "2027-01-03 00:00", "previous", "2026-12 has expired")
 }
 
+func TestOnlyTheCurrentAndThePreviousPeriodAreFound(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name       string
+		scope      string
+		now, asked string
+		wantErr    string
+	}{
+		{
+			name:  "too old",
+			scope: limiter.ScopeUser, now: "2027-01-15 12:00", asked: "2026-11",
+			wantErr: `must be 2027-01 (current) or 2026-12 (previous), got "2026-11"`,
+		},
+		{
+			name:  "in the future",
+			scope: limiter.ScopeUser, now: "2027-01-15 12:00", asked: "2027-02",
+			wantErr: "must be 2027-01 (current) or 2026-12 (previous)",
+		},
+		{
+			name:  "a day instead of a month",
+			scope: limiter.ScopeUser, now: "2027-01-15 12:00", asked: "2027-01-15",
+			wantErr: "must be 2027-01 (current) or 2026-12 (previous)",
+		},
+		{
+			name:  "callers without an identity are kept for only a day",
+			scope: limiter.ScopeHeader, now: "2027-01-03 00:00", asked: "previous",
+			wantErr: "2026-12 has expired",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			now := parseTime(berlin, test.now)
+			limit := monthly(limiter.Limit{TimeZone: now.Location()})
+			limit.Scope = test.scope
+
+			_, err := findPeriod(limit, test.asked, now.UTC())
+
+			if err == nil || !strings.Contains(err.Error(), test.wantErr) {
+				t.Errorf("got %v, want %q", err, test.wantErr)
+			}
+		})
+	}
+}
+
+// A request that began before midnight and is refunded after it lowers yesterday's usage, and not today's.
 func TestRefundStaysInItsWindow(t *testing.T) {
 	t.Parallel()
 	for _, isStrict := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			s := fakeredis.New(t)
-			b := limiter.Bucket{Limit: quota("q", 10_000, limiter.Day), Key: "ann"}
-			b.Limit.Strict = isStrict
-			s.StepClock(PeriodAt(b.Limit, s.Now()).End.Sub(s.Now()) - 5*time.Second)
-			l := newTest(t, s, 1)
+		t.Run(testutil.CaseName("strict", isStrict), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				redis := fakeredis.New(t)
+				ann := limiter.Bucket{Key: "ann", Limit: daily(limiter.Limit{Capacity: 10_000, Strict: isStrict})}
+				stepToEndOfPeriod(redis, ann.Limit, 5*time.Second)
+				node := startNode(t, redis)
+				sendRequests(t, node, 2, ann)
+				fromYesterday := reserve(t, node, ann)
 
-			admitted(t, l, 2, b)
-			yesterday := reserve(t.Context(), l, []limiter.Bucket{b})
-			wait(10 * time.Second)
-			admitted(t, l, 5, b)
-			yesterday.refund()
-			wait(settleWait)
+				wait(10 * time.Second)
+				sendRequests(t, node, 5, ann)
+				fromYesterday.refund()
+				wait(settleWait)
 
-			if got := leftInRedis(t, s, b); got != 9995 {
-				t.Errorf("strict %v: %d tokens are left today, want 9995", isStrict, got)
-			}
-			s.StepClock(-time.Hour)
-			if got := leftInRedis(t, s, b); got != 9998 {
-				t.Errorf("strict %v: %d tokens were left yesterday, want 9998", isStrict, got)
-			}
+				if got := usedInRedis(t, redis, ann); got != 5 {
+					t.Errorf("%d tokens are used today, want 5", got)
+				}
+				redis.StepClock(-time.Hour) // to look up yesterday
+				if got := usedInRedis(t, redis, ann); got != 2 {
+					t.Errorf("%d tokens were used yesterday, want 2", got)
+				}
+			})
 		})
 	}
 }
 
+// The requests of the last moment of a month are reported only in the next one.
 func TestUsageIsReportedToThePeriodOfItsRequests(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		b := largeQuota()
-		s.StepClock(PeriodAt(b.Limit, s.Now()).End.Sub(s.Now()) - 100*time.Millisecond)
-		l := newTest(t, s, 1)
+		redis := fakeredis.New(t)
+		ann := largeQuota()
+		stepToEndOfPeriod(redis, ann.Limit, 100*time.Millisecond)
+		node := startNode(t, redis)
 
-		admitted(t, l, 30, b)
+		sendRequests(t, node, 30, ann)
 		wait(200 * time.Millisecond)
-		admitted(t, l, 50, b)
+		sendRequests(t, node, 50, ann)
 		wait(2 * time.Second)
 
-		previous := billed(t, s, b.Limit, PreviousPeriod)
-		current := billed(t, s, b.Limit, CurrentPeriod)
+		previous := billed(t, redis, ann.Limit, PreviousPeriod)
+		current := billed(t, redis, ann.Limit, CurrentPeriod)
 		if previous != 30 || current != 50 {
 			t.Errorf("billed %d and %d, want 30 and 50", previous, current)
 		}
@@ -189,38 +274,44 @@ func TestUsageIsReportedToThePeriodOfItsRequests(t *testing.T) {
 func TestOutageAcrossTheEndOfAMonthLosesNothing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		b := largeQuota()
-		s.StepClock(PeriodAt(b.Limit, s.Now()).End.Sub(s.Now()) - time.Minute)
-		l := newTest(t, s, 1)
+		redis := fakeredis.New(t)
+		ann := largeQuota()
+		stepToEndOfPeriod(redis, ann.Limit, time.Minute)
+		node := startNode(t, redis)
+		sendRequests(t, node, 30, ann)
 
-		admitted(t, l, 30, b)
-		s.SetError("ERR down")
+		// During the outage, ann sends a request every second: 60 in the old month, and 90 in the new one.
+		redis.SetError("ERR down")
 		wait(time.Second / 2)
-		for range 150 {
-			admitted(t, l, 1, b)
+		for range 60 + 90 {
+			sendRequest(t, node, ann)
 			wait(time.Second)
 		}
-		s.SetError("")
+		redis.SetError("")
 		wait(10 * time.Second)
 
-		previous := billed(t, s, b.Limit, PreviousPeriod)
-		current := billed(t, s, b.Limit, CurrentPeriod)
+		previous := billed(t, redis, ann.Limit, PreviousPeriod)
+		current := billed(t, redis, ann.Limit, CurrentPeriod)
 		if previous != 30+60 || current != 90 {
 			t.Errorf("billed %d and %d, want 90 for each month", previous, current)
 		}
 	})
 }
 
-// A truncated reply must not set the clock. In 1970, every caller would have a new quota.
+// A node takes the date from the replies of Redis. A truncated reply must not set it to 1970, where every caller would
+// have a new quota.
 func TestTruncatedReplyKeepsTheWindow(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newTest(t, s, 1)
-		s.Replies(func([]byte) ([]byte, bool) { return []byte("*5\r\n"), false })
-		admitted(t, l, 1, limiter.Bucket{Limit: quota("q", 100, limiter.Month), Key: "ann"})
-		if got := l.redisTime(l.now()); got.Sub(s.Now()).Abs() > time.Second {
-			t.Errorf("the node takes it to be %s", got)
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+
+		redis.Replies(func([]byte) (transmitted []byte, open bool) {
+			return []byte("*5\r\n"), false // announces five values, and ends before the first
+		})
+		sendRequest(t, node, limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 100})})
+
+		if got := node.redisTime(node.now()); got.Sub(redis.Now()).Abs() > time.Second {
+			t.Errorf("the node takes it to be %s, want %s", got, redis.Now())
 		}
 	})
 }
@@ -228,14 +319,14 @@ func TestTruncatedReplyKeepsTheWindow(t *testing.T) {
 func TestNewTimeZoneMovesTheEndOfAKnownCallersPeriod(t *testing.T) {
 	t.Parallel()
 	withAndWithoutRedis(t, func(t *testing.T, node *Set) {
-		resetAfter := func(hoursEast int) time.Duration {
-			limit := quota("q", 10, limiter.Month)
-			limit.TimeZone = time.FixedZone(fmt.Sprint(hoursEast), hoursEast*60*60)
-			return node.Check(t.Context(), []limiter.Bucket{{Limit: limit, Key: "ann"}}, nil).ResetAfter
-		}
+		const hour = 60 * 60 // seconds
+		inTokyo := monthly(limiter.Limit{Capacity: 10, TimeZone: time.FixedZone("UTC+9", 9*hour)})
+		inCairo := monthly(limiter.Limit{Capacity: 10, TimeZone: time.FixedZone("UTC+2", 2*hour)})
 
-		inTokyo := resetAfter(9)
-		if later := resetAfter(2) - inTokyo; later.Round(time.Second) != 7*time.Hour {
+		before := sendRequest(t, node, limiter.Bucket{Key: "ann", Limit: inTokyo})
+		after := sendRequest(t, node, limiter.Bucket{Key: "ann", Limit: inCairo})
+
+		if later := after.ResetAfter - before.ResetAfter; later.Round(time.Second) != 7*time.Hour {
 			t.Errorf("the month ends %s later, want 7h", later)
 		}
 	})

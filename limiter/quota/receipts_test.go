@@ -17,59 +17,70 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// A node has several connections, so Redis can run its charges and refunds in any order.
+// randomPauses returns a function that sleeps for a different time below longest in each call. It is safe for
+// concurrent use.
+func randomPauses(longest time.Duration) func() {
+	var seed atomic.Uint64
+	return func() { time.Sleep(time.Duration(rand.New(rand.NewPCG(seed.Add(1), 1)).Int64N(int64(longest)))) }
+}
+
+// delayWith returns a fault that pauses before it transmits data.
+func delayWith(pause func()) fakeredis.Fault {
+	return func(data []byte) ([]byte, bool) {
+		pause()
+		return data, true
+	}
+}
+
+// A node has several connections, so Redis can run its charges and refunds in any order. In the end, only the served
+// requests are charged.
 func TestQuotaRefundsSurviveReorderedCalls(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		type testCase struct {
-			nodes      int
+		const clients, refundedEach = 3, 50
+
+		tests := []struct {
+			nodes      int // that get requests, of three
 			isStrict   bool
-			servedEach int // how many requests of each client are not refunded
+			servedEach int // requests of each client before those that are refunded
+		}{
+			{nodes: 1},
+			{nodes: 3},
+			{nodes: 3, servedEach: 5},
+			{nodes: 1, isStrict: true},
+			{nodes: 3, isStrict: true},
+			{nodes: 3, isStrict: true, servedEach: 5},
 		}
-		f := func(tc testCase) {
-			s := fakeredis.New(t)
-			nodes := threeNodes(t, s)[:tc.nodes]
-			b := limiter.Bucket{Limit: quota("q", 10_000, limiter.Month), Key: "ann"}
-			b.Limit.Strict = tc.isStrict
+		for _, test := range tests {
+			redis := fakeredis.New(t)
+			nodes := startCluster(t, redis, 3)
+			ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 10_000, Strict: test.isStrict})}
+			pause := randomPauses(time.Millisecond)
+			redis.Requests(delayWith(pause))
+			redis.Replies(delayWith(pause))
 
-			var seed atomic.Uint64
-			pause := func() {
-				time.Sleep(time.Duration(rand.New(rand.NewPCG(seed.Add(1), 1)).Int64N(int64(time.Millisecond))))
-			}
-			delay := func(data []byte) ([]byte, bool) {
-				pause()
-				return data, true
-			}
-			s.Requests(delay)
-			s.Replies(delay)
-
-			const clients, failedEach = 3, 50
-			var all sync.WaitGroup
+			var running sync.WaitGroup
 			for client := range clients {
-				all.Go(func() {
-					for i := range tc.servedEach + failedEach {
-						request := reserve(t.Context(), nodes[client%tc.nodes], []limiter.Bucket{b})
-						if i >= tc.servedEach {
-							request.refund()
-						}
+				node := nodes[client%test.nodes]
+				running.Go(func() {
+					for range test.servedEach {
+						reserve(t, node, ann)
+						pause()
+					}
+					for range refundedEach {
+						reserve(t, node, ann).refund()
 						pause()
 					}
 				})
 			}
-			all.Wait()
-			s.Requests(nil)
-			s.Replies(nil)
+			running.Wait()
+
+			redis.Requests(nil)
+			redis.Replies(nil)
 			wait(settleWait)
 
-			if used := 10_000 - leftInRedis(t, s, b); used != clients*tc.servedEach {
-				t.Errorf("%d nodes, strict %v: %d tokens are used, want %d",
-					tc.nodes, tc.isStrict, used, clients*tc.servedEach)
+			if got, want := usedInRedis(t, redis, ann), clients*test.servedEach; got != want {
+				t.Errorf("%+v: %d tokens are used, want %d", test, got, want)
 			}
-		}
-
-		for _, isStrict := range []bool{false, true} {
-			f(testCase{nodes: 1, isStrict: isStrict})
-			f(testCase{nodes: 3, isStrict: isStrict})
-			f(testCase{nodes: 3, isStrict: isStrict, servedEach: 5})
 		}
 	})
 }
@@ -77,45 +88,46 @@ func TestQuotaRefundsSurviveReorderedCalls(t *testing.T) {
 // Whether Redis runs a call that has timed out, and when, must not change the bill.
 func TestQuotaIsExactAfterCallsTimeOut(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		var seed atomic.Uint64
-		delay := func(data []byte) ([]byte, bool) {
-			time.Sleep(time.Duration(rand.New(rand.NewPCG(seed.Add(1), 1)).Int64N(int64(300 * time.Millisecond))))
-			return data, true
-		}
-		faults := map[string]func(*fakeredis.Server){
-			"lost calls":   func(s *fakeredis.Server) { s.Requests(fakeredis.Lose) },
-			"lost replies": func(s *fakeredis.Server) { s.Replies(fakeredis.Lose) },
-			"proxy errors": func(s *fakeredis.Server) { s.Replies(fakeredis.FailScripts) },
-			"late calls":   func(s *fakeredis.Server) { s.Requests(delay) },
-			"late replies": func(s *fakeredis.Server) { s.Replies(delay) },
-		}
+		delay := delayWith(randomPauses(300 * time.Millisecond)) // up to six timeouts
 
-		for name, begin := range faults {
+		tests := []struct {
+			name              string
+			requests, replies fakeredis.Fault
+		}{
+			{name: "lost calls", requests: fakeredis.Lose},
+			{name: "lost replies", replies: fakeredis.Lose},
+			{name: "proxy errors", replies: fakeredis.FailScripts},
+			{name: "late calls", requests: delay},
+			{name: "late replies", replies: delay},
+		}
+		for _, test := range tests {
 			for _, isStrict := range []bool{false, true} {
-				s := fakeredis.New(t)
-				b := limiter.Bucket{Limit: quota("q", 10_000, limiter.Month), Key: "ann"}
-				b.Limit.Strict = isStrict
-				nodes := threeNodes(t, s)
+				redis := fakeredis.New(t)
+				nodes := startCluster(t, redis, 3)
+				ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 10_000, Strict: isStrict})}
 
+				// The fault begins while clients are sending, and lasts for 250 ms.
 				time.AfterFunc(50*time.Millisecond, func() {
-					begin(s)
+					redis.Requests(test.requests)
+					redis.Replies(test.replies)
 					time.Sleep(250 * time.Millisecond)
-					s.Requests(nil)
-					s.Replies(nil)
+					redis.Requests(nil)
+					redis.Replies(nil)
 				})
-				served := serveEveryOther(t, nodes, b)
+				served := serveEveryOther(t, nodes, ann)
 				wait(settleWait)
 
-				if used := 10_000 - leftInRedis(t, s, b); used != served {
-					t.Errorf("%s, strict %v: %d tokens are used, want %d", name, isStrict, used, served)
+				if got := usedInRedis(t, redis, ann); got != served {
+					t.Errorf("%s, strict %t: %d tokens are used, want %d", test.name, isStrict, got, served)
 				}
 			}
 		}
 	})
 }
 
-// serveEveryOther sends requests from parallel clients, refunds half of them, and returns how many were served.
-func serveEveryOther(t *testing.T, nodes []*Set, b limiter.Bucket) int {
+// serveEveryOther sends requests from parallel clients for at least 160 ms, refunds half of them, and returns how many
+// were served.
+func serveEveryOther(t *testing.T, nodes []*Set, bucket limiter.Bucket) int {
 	t.Helper()
 
 	var served atomic.Int64
@@ -123,16 +135,15 @@ func serveEveryOther(t *testing.T, nodes []*Set, b limiter.Bucket) int {
 	for client := range 9 {
 		clients.Go(func() {
 			for i := range 16 {
-				var reserved []limiter.Reservation
-				decision := nodes[client%len(nodes)].Check(t.Context(), []limiter.Bucket{b}, &reserved)
+				request := reserve(t, nodes[client%len(nodes)], bucket)
 				time.Sleep(time.Duration(10+client) * time.Millisecond)
 
 				switch {
-				case !decision.Allowed:
+				case !request.Allowed:
 				case i%2 == 0:
 					served.Add(1)
 				default:
-					reserved[0].Refund()
+					request.refund()
 				}
 			}
 		})
@@ -141,19 +152,21 @@ func serveEveryOther(t *testing.T, nodes []*Set, b limiter.Bucket) int {
 	return int(served.Load())
 }
 
-// A request that was admitted locally and then charged by its late call counts once, not once more for each node.
+// Without a reply, one of three nodes may admit only one request of this quota: a third of 5 %. Once the late reply
+// shows that Redis has charged that request, it must no longer count against the node's share.
 func TestLateReplyLeavesNoLocalDebt(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		node := threeNodes(t, s)[0]
-		b := strictQuota()
+		redis := fakeredis.New(t)
+		node := startCluster(t, redis, 3)[0]
+		ann := strictQuota()
 
 		for i := range 3 {
-			release := s.HoldReplies()
-			if admitted(t, node, 1, b) != 1 {
-				t.Errorf("request %d was rejected", i+1)
+			releaseReply := redis.HoldReplies()
+			if got := sendRequest(t, node, ann); !got.Allowed {
+				t.Errorf("request %d: got %+v, want an admission", i+1, got)
 			}
-			release()
+
+			releaseReply()
 			synctest.Wait()
 		}
 	})
@@ -162,38 +175,41 @@ func TestLateReplyLeavesNoLocalDebt(t *testing.T) {
 // Redis refunds no more than is used, so a refund that overtook its charge would be lost.
 func TestRefundWaitsForItsCharge(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		node := newTest(t, s, 1)
-		b := strictQuota()
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		ann := strictQuota()
 
-		s.SetError("LOADING")
-		request := reserve(t.Context(), node, []limiter.Bucket{b})
-		s.SetError("")
+		// The node admits a request locally, so its charge has yet to be reported.
+		redis.SetError("LOADING")
+		request := reserve(t, node, ann)
+		redis.SetError("")
+		if !request.Allowed {
+			t.Fatalf("got %+v, want an admission", request.Decision)
+		}
 
+		// The request is refunded while that report is on its way.
 		delayedCharge := startSync(node)
 		request.refund()
 		synctest.Wait()
 		node.send([]*call{delayedCharge})
 		wait(settleWait)
 
-		if left := leftInRedis(t, s, b); !request.Allowed || left != 100 {
-			t.Errorf("admitted: %v, %d tokens are left; want true and 100", request.Allowed, left)
+		if got := usedInRedis(t, redis, ann); got != 0 {
+			t.Errorf("%d tokens are used, want none", got)
 		}
 	})
 }
 
-// Redis runs every call, but the node gets no reply to far more of them than it wants to remember. The calls bypass the
-// circuit breaker, which probes would keep closed.
+// Redis runs every call, but the node gets no reply to more of them than it wants to remember for a rollback. The calls
+// bypass the circuit breaker, which probes would keep closed.
 func TestQuotaStaysExactWhileRepliesAreLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		node := newTest(t, s, 1)
-		b := strictQuota()
-		b.Limit.Capacity = 1_000_000
-
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 1_000_000, Strict: true})}
 		loseReply := func(c *call) {
 			runInRedis(t, node, c)
-			node.complete(c, []reply{{err: os.ErrDeadlineExceeded}})
+			failCall(node, c, os.ErrDeadlineExceeded)
 		}
 
 		// All calls of a wave start before the first one fails.
@@ -201,7 +217,7 @@ func TestQuotaStaysExactWhileRepliesAreLost(t *testing.T) {
 		sendWave := func(size int) {
 			var calls []*call
 			for range size {
-				if c := startCheck(node, b); c != nil {
+				if c := startCheck(node, ann); c != nil {
 					calls = append(calls, c)
 				}
 			}
@@ -211,20 +227,22 @@ func TestQuotaStaysExactWhileRepliesAreLost(t *testing.T) {
 			requests += size
 		}
 
+		// After the first wave, the node decides locally until Redis confirms the rollbacks. Three syncs fail to do so.
 		sendWave(maxLostCalls + 10)
 		sendWave(5)
 		for range 3 {
 			loseReply(startSync(node))
 		}
-		wait(settleWait)
 
-		if got := node.Check(t.Context(), []limiter.Bucket{b}, nil).Source; got != limiter.SourceRedis {
+		// Then replies arrive again.
+		wait(settleWait)
+		if got := sendRequest(t, node, ann).Source; got != limiter.SourceRedis {
 			t.Errorf("afterwards, the source is %v, want Redis", got)
 		}
 		requests++
 
-		if used := b.Limit.Capacity - leftInRedis(t, s, b); used != requests {
-			t.Errorf("%d tokens are used for %d requests", used, requests)
+		if got := usedInRedis(t, redis, ann); got != requests {
+			t.Errorf("%d tokens are used, want %d", got, requests)
 		}
 	})
 }
@@ -232,60 +250,83 @@ func TestQuotaStaysExactWhileRepliesAreLost(t *testing.T) {
 // A call reports hundreds of requests, and it or its reply is lost, even several times in a row.
 func TestLostReportIsChargedOnce(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newTest(t, s, 1)
-		b := limiter.Bucket{Limit: quota("q", 100_000, limiter.Month), Key: "ann"}
-		used := 0
-		for round := range 6 {
-			used += admitted(t, l, 200, b)
-			lose := s.Replies
-			if round%3 == 2 {
-				lose = s.Requests // an earlier report must not be rolled back instead
-			}
-			lose(fakeredis.Lose)
-			for failed := 0; failed <= round%2; used++ {
-				if l.Check(t.Context(), []limiter.Bucket{b}, nil).Source == limiter.SourceLocal {
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 100_000})}
+
+		// If a call never arrives, its rollback must not undo an earlier report instead.
+		rounds := []struct {
+			setFault    func(fakeredis.Fault)
+			failedCalls int
+		}{
+			{setFault: redis.Replies, failedCalls: 1},
+			{setFault: redis.Replies, failedCalls: 2},
+			{setFault: redis.Requests, failedCalls: 1},
+			{setFault: redis.Replies, failedCalls: 2},
+			{setFault: redis.Replies, failedCalls: 1},
+			{setFault: redis.Requests, failedCalls: 2},
+		}
+		requests := 0
+		for _, round := range rounds {
+			requests += sendRequests(t, node, 200, ann)
+
+			// Write-behind goes on until a request needs a call. That call carries the report, and fails.
+			round.setFault(fakeredis.Lose)
+			for failed := 0; failed < round.failedCalls; {
+				requests++
+				if sendRequest(t, node, ann).Source == limiter.SourceLocal {
 					failed++
 					wait(200 * time.Millisecond)
 				}
 			}
-			lose(nil)
+
+			round.setFault(nil)
 			wait(6 * time.Second)
 		}
 
-		if got := testutil.Must(newTest(t, s, 1).State(b)).Used; got != used {
-			t.Errorf("%d tokens are charged for %d requests", got, used)
+		if got := testutil.Must(startNode(t, redis).State(ann)).Used; got != requests {
+			t.Errorf("%d tokens are charged, want %d", got, requests)
 		}
 	})
 }
 
-// If the connection breaks during a report to Redis, the node cannot know whether Redis has received it. It is charged
-// once.
+// If the connection breaks during a report to Redis, the node cannot know whether Redis has received it. Either way,
+// the usage is charged exactly once.
 func TestUnreportedUsageSurvivesAFailedReport(t *testing.T) {
-	closed := func([]byte) ([]byte, bool) { return nil, false }
-	for name, fail := range map[string]func(s *fakeredis.Server){
-		"no connection": func(s *fakeredis.Server) { s.Refuse(true); s.Requests(closed) },
-		"request lost":  func(s *fakeredis.Server) { s.Requests(closed) },
-		"reply lost":    func(s *fakeredis.Server) { s.Replies(closed) },
-	} {
-		t.Run(name, func(t *testing.T) {
+	tests := []struct {
+		name               string
+		refusesConnections bool
+		requests, replies  fakeredis.Fault
+	}{
+		{name: "no connection", refusesConnections: true, requests: breakConnection},
+		{name: "request lost", requests: breakConnection},
+		{name: "reply lost", replies: breakConnection},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			fakeredis.WithFaults(t, func(t *testing.T) {
-				s := fakeredis.New(t)
-				l := newWithoutProber(t, s, 1)
-				b := limiter.Bucket{Limit: quota("q", 1000, limiter.Month), Key: "ann"}
-				b.Limit.Strict = true
-				admitted(t, l, 100, b)
-				outage(l)
-				admitted(t, l, 50, b)
-				endOutageWithoutSync(l)
-				fail(s)
-				l.syncer.Sync(t.Context())
-				s.Refuse(false)
-				s.Requests(nil)
-				s.Replies(nil)
+				redis := fakeredis.New(t)
+				node := startManualNode(t, redis)
+				ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 1000, Strict: true})}
+				sendRequests(t, node, 100, ann)
+				beginOutage(node)
+				sendRequests(t, node, 50, ann)
+				endOutageWithoutSync(node)
+
+				// The first report of the 50 requests fails.
+				redis.Refuse(test.refusesConnections)
+				redis.Requests(test.requests)
+				redis.Replies(test.replies)
+				node.syncer.Sync(t.Context())
+
+				// The second one succeeds.
+				redis.Refuse(false)
+				redis.Requests(nil)
+				redis.Replies(nil)
 				wait(2 * time.Second)
-				l.syncer.Sync(t.Context())
-				if got := admitted(t, l, 2000, b); got != 850 {
+				node.syncer.Sync(t.Context())
+
+				if got := sendRequests(t, node, 2000, ann); got != 1000-100-50 {
 					t.Errorf("admitted %d, want the 850 that are left", got)
 				}
 			})
@@ -293,106 +334,115 @@ func TestUnreportedUsageSurvivesAFailedReport(t *testing.T) {
 	}
 }
 
-// After an outage, a report and a request can be in flight together. The report is charged whichever reply comes first.
+// After an outage, two calls for a counter are in flight. The first carries the unreported usage and fails, and Redis
+// runs only the second. Whichever ends first, the usage is charged.
 func TestUnreportedUsageSurvivesOverlappingCalls(t *testing.T) {
 	t.Parallel()
+	refused := &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
 
-	type testCase struct {
-		err        error // of the call that carries the unreported usage
-		failsFirst bool  // the error arrives before the reply to the other call
+	tests := []struct {
+		name       string
+		err        error // of the first call
+		failsEarly bool  // before the reply to the second call
+	}{
+		{name: "not sent, fails early", err: refused, failsEarly: true},
+		{name: "not sent, fails late", err: refused},
+		{name: "perhaps executed, fails early", err: io.EOF, failsEarly: true},
+		{name: "perhaps executed, fails late", err: io.EOF},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.err, tc.failsFirst), func(t *testing.T) {
-			t.Helper()
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := fakeredis.New(t)
-				l := newWithoutProber(t, s, 1)
-				b := limiter.Bucket{Limit: quota("q", 1000, limiter.Month), Key: "ann"}
-				b.Limit.Strict = true
-				b.Limit.OnRedisDown = limiter.DownOpen
-				outage(l)
-				admitted(t, l, 500, b)
-				endOutageWithoutSync(l)
+				redis := fakeredis.New(t)
+				node := startManualNode(t, redis)
+				limit := monthly(limiter.Limit{Capacity: 1000, Strict: true, OnRedisDown: limiter.DownOpen})
+				ann := limiter.Bucket{Key: "ann", Limit: limit}
+				beginOutage(node)
+				sendRequests(t, node, 500, ann)
+				endOutageWithoutSync(node)
 
-				// The first call carries the usage of the outage. Redis runs only the second.
-				failing := startCheck(l, b)
+				first := startCheck(node, ann)
 				wait(time.Millisecond)
-				other := startCheck(l, b)
-				if tc.failsFirst {
-					l.complete(failing, []reply{{err: tc.err}})
-					l.send([]*call{other})
+				second := startCheck(node, ann)
+				if test.failsEarly {
+					failCall(node, first, test.err)
+					node.send([]*call{second})
 				} else {
-					l.send([]*call{other})
-					l.complete(failing, []reply{{err: tc.err}})
+					node.send([]*call{second})
+					failCall(node, first, test.err)
 				}
-				l.syncer.Sync(t.Context())
+				node.syncer.Sync(t.Context())
 
-				if left := leftInRedis(t, s, b); left != 1000-502 {
-					t.Errorf("%d tokens are left after 502 requests, want 498", left)
+				if got := usedInRedis(t, redis, ann); got != 502 {
+					t.Errorf("%d tokens are used, want the 500 of the outage and one for each of the two calls", got)
 				}
 			})
 		})
-	}
-
-	for _, err := range []error{&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, io.EOF} {
-		f(testCase{err: err, failsFirst: true})
-		f(testCase{err: err, failsFirst: false})
 	}
 }
 
-// In a Redis Cluster, one server can fail while the others respond. Only what it has not charged is unreported usage.
-func TestUnreportedUsageOfOneServer(t *testing.T) {
+// In a Redis Cluster, a request can need two servers, of which one fails. The request is admitted, and only the token
+// of that server is reported later. If it may have run the call, the node first rolls that back.
+func TestOnlyWhatAFailedServerMissedIsUnreported(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		err           error
+	tests := []struct {
+		name          string
+		err           error // from the server that has bob's count
 		wantRollbacks int
+	}{
+		{name: "not sent", err: &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, wantRollbacks: 0},
+		{name: "perhaps executed", err: &net.OpError{Op: "read", Err: syscall.ECONNRESET}, wantRollbacks: 1},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.err), func(t *testing.T) {
-			t.Helper()
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l := newWithoutProber(t, fakeredis.New(t), 1)
-				limit := quota("q", 10, limiter.Day)
-				c := startCheck(l, limiter.Bucket{Limit: limit, Key: "ann"}, limiter.Bucket{Limit: limit, Key: "bob"})
+				node := startManualNode(t, fakeredis.New(t))
+				limit := daily(limiter.Limit{Capacity: 10})
+				check := startCheck(node,
+					limiter.Bucket{Key: "ann", Limit: limit},
+					limiter.Bucket{Key: "bob", Limit: limit})
 
-				l.complete(c, []reply{{sent: l.now(), fits: true, isGranted: true, taken: 1}, {err: tc.err}})
+				granted := reply{sent: node.now(), fits: true, isGranted: true, taken: 1}
+				failed := reply{err: test.err}
+				node.complete(check, []reply{granted, failed})
 
-				ann := c.items[0].counter
-				bob := c.items[1].counter
-				if !c.allowed || ann.unreported != 0 || ann.confirmed() != 1 {
-					t.Errorf("allowed %t; ann has %d unreported and %d confirmed tokens, want 0 and 1",
-						c.allowed, ann.unreported, ann.confirmed())
+				if !check.allowed {
+					t.Error("the request is rejected")
 				}
-				if bob.unreported != 1 || len(bob.receipts.lost) != tc.wantRollbacks {
+				if ann := check.items[0].counter; ann.unreported != 0 || ann.confirmed() != 1 {
+					t.Errorf("ann has %d unreported and %d confirmed, want 0 and 1", ann.unreported, ann.confirmed())
+				}
+				if bob := check.items[1].counter; bob.unreported != 1 || len(bob.receipts.lost) != test.wantRollbacks {
 					t.Errorf("bob has %d unreported tokens and the rollbacks %v, want 1 and %d",
-						bob.unreported, bob.receipts.lost, tc.wantRollbacks)
+						bob.unreported, bob.receipts.lost, test.wantRollbacks)
 				}
 			})
 		})
 	}
-
-	f(testCase{err: &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, wantRollbacks: 0})
-	f(testCase{err: &net.OpError{Op: "read", Err: syscall.ECONNRESET}, wantRollbacks: 1}) // it may have been charged
 }
 
 // In a Redis Cluster, one server can grant the tokens of a request that another one rejects.
 func TestRejectionByOneServerRefundsTheOthers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newWithoutProber(t, s, 1)
-		ann := largeQuota()
-		c := startCheck(l, ann, limiter.Bucket{Limit: quota("used up", 1, limiter.Day), Key: "ann"})
+		redis := fakeredis.New(t)
+		node := startManualNode(t, redis)
+		large := largeQuota()
+		usedUp := limiter.Bucket{Key: "ann", Limit: daily(limiter.Limit{ID: "used up", Capacity: 1})}
+		check := startCheck(node, large, usedUp)
 
-		runInRedis(t, l, &call{items: c.items[:1]})
-		l.complete(c, []reply{{sent: l.now(), fits: true, isGranted: true, taken: 1}, {sent: l.now(), taken: 1}})
-		l.syncer.Sync(t.Context())
+		// Redis really charges the large quota. The rejection by the other server is made up.
+		runInRedis(t, node, &call{items: check.items[:1]})
+		granted := reply{sent: node.now(), fits: true, isGranted: true, taken: 1}
+		rejected := reply{sent: node.now(), taken: 1}
+		node.complete(check, []reply{granted, rejected})
+		node.syncer.Sync(t.Context())
 
-		if got := billed(t, s, ann.Limit, CurrentPeriod); c.allowed || got != 0 {
-			t.Errorf("allowed %t and billed %d, want false and 0", c.allowed, got)
+		if check.allowed {
+			t.Error("the request is admitted")
+		}
+		if got := billed(t, redis, large.Limit, CurrentPeriod); got != 0 {
+			t.Errorf("the large quota is billed %d, want 0", got)
 		}
 	})
 }

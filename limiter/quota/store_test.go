@@ -15,25 +15,27 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// A client that floods a limit with keys evicts other clients' buckets. Their usage must stay exact.
+// A client that floods a limit with keys evicts the counters of other clients. Their usage must stay exact.
 func TestEvictedQuotaLosesNoTokens(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newTest(t, s, 1)
-		l.max = 20
-		limit := quota("q", 1000, limiter.Day)
-		used := 0
-		for i := range 40 {
-			used += admitted(t, l, 1, limiter.Bucket{Limit: limit, Key: "ann"})
-			for j := range 30 {
-				admitted(t, l, 1, limiter.Bucket{Limit: limit, Key: fmt.Sprint(i, " ", j)})
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		node.max = 20 // counters
+		ann := limiter.Bucket{Key: "ann", Limit: daily(limiter.Limit{Capacity: 1000})}
+
+		admitted := 0
+		for round := range 40 {
+			admitted += sendRequests(t, node, 1, ann)
+			for i := range 30 {
+				sendRequest(t, node, limiter.Bucket{Key: fmt.Sprint(round, " ", i), Limit: ann.Limit})
 			}
 			wait(time.Second)
 		}
 		wait(time.Minute)
-		if left := leftInRedis(t, s, limiter.Bucket{Limit: limit, Key: "ann"}); left != 1000-used {
-			t.Errorf("%d tokens left after %d requests, want %d", left, used, 1000-used)
+
+		if got := usedInRedis(t, redis, ann); got != admitted {
+			t.Errorf("%d tokens are used, want %d", got, admitted)
 		}
 	})
 }
@@ -42,66 +44,67 @@ func TestEvictedQuotaLosesNoTokens(t *testing.T) {
 func TestRemovedQuotaLosesNoTokens(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newTest(t, s, 1)
-		bucket := limiter.Bucket{Limit: quota("q", 100_000, limiter.Day), Key: "ann"}
-		used := admitted(t, l, 800, bucket)
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		ann := limiter.Bucket{Key: "ann", Limit: daily(limiter.Limit{Capacity: 100_000})}
+		admitted := sendRequests(t, node, 800, ann) // nearly all by write-behind
 
-		l.Retain(nil)
+		node.Retain(nil) // keeps no quota
 		wait(time.Minute)
 
-		if left := leftInRedis(t, s, bucket); left != 100_000-used {
-			t.Errorf("%d tokens left after %d requests, want %d", left, used, 100_000-used)
+		if got := usedInRedis(t, redis, ann); got != admitted {
+			t.Errorf("%d tokens are used, want %d", got, admitted)
 		}
 	})
 }
 
-// Redis runs a report, but its reply is lost. Meanwhile, other callers evict the bucket, and the caller returns.
+// Redis runs a report, but its reply is lost. Meanwhile, another caller needs the room of the counter, and the first
+// caller returns.
 func TestEvictedQuotaIsBilledOnceAfterALostReply(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newWithoutProber(t, s, 1)
-		l.max = 1
+		redis := fakeredis.New(t)
+		node := startManualNode(t, redis)
+		node.max = 1 // counter
 		ann := largeQuota()
-		bob := limiter.Bucket{Limit: ann.Limit, Key: "bob"}
+		bob := limiter.Bucket{Key: "bob", Limit: ann.Limit}
 
-		served := admitted(t, l, 100, ann)
-		report := startSync(l)
-		runInRedis(t, l, report)
+		served := sendRequests(t, node, 100, ann)
+		report := startSync(node)
+		runInRedis(t, node, report)
 
 		wait(time.Millisecond)
-		served += admitted(t, l, 10, bob)
-		served += admitted(t, l, 10, ann)
+		served += sendRequests(t, node, 10, bob)
+		served += sendRequests(t, node, 10, ann)
 
-		l.complete(report, []reply{{err: os.ErrDeadlineExceeded}})
-		l.syncer.Sync(t.Context())
+		failCall(node, report, os.ErrDeadlineExceeded)
+		node.syncer.Sync(t.Context())
 
-		if got := billed(t, s, ann.Limit, CurrentPeriod); got != served {
-			t.Errorf("billed %d for %d requests", got, served)
+		if got := billed(t, redis, ann.Limit, CurrentPeriod); got != served {
+			t.Errorf("billed %d, want %d", got, served)
 		}
 	})
 }
 
-// Otherwise the node would keep the counter for good, and warn of lost usage that it has already recorded as dropped.
+// A node tracks the counters whose reports have failed. If an eviction did not end that, the node would keep the
+// counter for good, and warn of lost usage that it has already recorded as dropped.
 func TestEvictedCounterIsNoLongerFailing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newWithoutProber(t, fakeredis.New(t), 1)
-		admitted(t, l, 100, largeQuota())
-
-		report := startSync(l)
+		node := startManualNode(t, fakeredis.New(t))
+		sendRequests(t, node, 100, largeQuota())
+		report := startSync(node)
 		counter := report.items[0].counter
-		l.complete(report, []reply{{err: os.ErrDeadlineExceeded}})
-		if len(l.failingPeriods()) != 1 {
+		failCall(node, report, os.ErrDeadlineExceeded)
+		if len(node.failingPeriods()) != 1 {
 			t.Fatal("the failed call has left no failing period")
 		}
 
-		l.mu.Lock()
-		l.noteEvictionLocked(counter)
-		l.mu.Unlock()
+		node.mu.Lock()
+		node.noteEvictionLocked(counter)
+		node.mu.Unlock()
 
-		if periods := l.failingPeriods(); len(periods) != 0 {
+		if periods := node.failingPeriods(); len(periods) != 0 {
 			t.Errorf("the periods %v are still failing", periods)
 		}
 	})
@@ -110,78 +113,81 @@ func TestEvictedCounterIsNoLongerFailing(t *testing.T) {
 func TestQuotasHoldWithMoreCallersThanBuckets(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const callers, size = 5, 300
-		s := fakeredis.New(t)
-		l := newTest(t, s, 1)
-		l.max = 2
-		limit := quota("q", size, limiter.Month)
+		const callers, quota = 5, 300
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		node.max = 2 // counters
+		limit := monthly(limiter.Limit{Capacity: quota})
 
-		served := 0
-		for i := range callers * size / 2 {
-			served += admitted(t, l, 3, limiter.Bucket{Limit: limit, Key: strconv.Itoa(i % callers)})
+		// The callers take turns, until each has asked for one and a half quotas.
+		admitted := 0
+		for range quota / 2 {
+			for caller := range callers {
+				admitted += sendRequests(t, node, 3, limiter.Bucket{Key: strconv.Itoa(caller), Limit: limit})
+			}
 		}
 		wait(2 * time.Second)
 
-		if bill := billed(t, s, limit, CurrentPeriod); served != callers*size || bill != served {
-			t.Errorf("admitted %d and billed %d, want %d", served, bill, callers*size)
+		if bill := billed(t, redis, limit, CurrentPeriod); admitted != callers*quota || bill != admitted {
+			t.Errorf("admitted %d and billed %d, want %d", admitted, bill, callers*quota)
 		}
 
-		// The counters that were kept for their usage are evicted when further callers arrive.
+		// The counters that were kept for their unreported usage are evicted when further callers arrive.
 		for i := range callers {
-			admitted(t, l, 1, limiter.Bucket{Limit: limit, Key: fmt.Sprint("new", i)})
+			sendRequest(t, node, limiter.Bucket{Key: fmt.Sprint("new", i), Limit: limit})
 		}
-		if got := l.counters.Len(); got != l.max {
-			t.Errorf("the node has %d counters after their sync, want %d", got, l.max)
+		if got := node.counters.Len(); got != node.max {
+			t.Errorf("the node has %d counters after their sync, want %d", got, node.max)
 		}
 	})
 }
 
-// A request outlasts its bucket, and ends after the caller's next request has created another one.
+// A request outlasts its counter, and ends after the caller's next request has created another one.
 func TestRealCostsSurviveTheEvictionOfTheirBucket(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newTest(t, s, 1)
-		b := largeQuota()
-		b.Limit.CostFrom = "bytes"
-
-		var running []limiter.Reservation
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 1_000_000, CostFrom: "bytes"})}
+		var running []*openRequest
 		for range 3 {
-			l.Check(t.Context(), []limiter.Bucket{b}, &running)
-			l.Retain(nil)
+			running = append(running, reserve(t, node, ann))
+			node.Retain(nil) // drops the counter
 			wait(time.Millisecond)
 		}
-		for i := range running {
-			running[i].CommitCost(100, true)
+
+		for _, request := range running {
+			request.commitCost(100)
 		}
 		wait(2 * time.Second)
 
-		if got := billed(t, s, b.Limit, CurrentPeriod); got != 300 {
+		if got := billed(t, redis, ann.Limit, CurrentPeriod); got != 3*100 {
 			t.Errorf("billed %d, want 300", got)
 		}
 	})
 }
 
-// A pass over all buckets lets checks run, which add and evict buckets meanwhile.
+// Retain lets checks run during its pass over all counters. It misses none, although these add and evict some.
 func TestChecksRunDuringAPassOverAllBuckets(t *testing.T) {
 	t.Parallel()
-	l := newTest(t, nil, 1)
-	l.max = 1024
-	limit := quota("q", 10, limiter.Day)
-	fill := func(prefix string) {
-		for i := range l.max {
-			admitted(t, l, 1, limiter.Bucket{Limit: limit, Key: prefix + strconv.Itoa(i)})
+	node := newNodeWithoutRedis()
+	node.max = 1024 // counters
+	limit := daily(limiter.Limit{Capacity: 10})
+	fillStore := func(keyPrefix string) {
+		for i := range node.max {
+			sendRequest(t, node, limiter.Bucket{Key: keyPrefix + strconv.Itoa(i), Limit: limit})
 		}
 	}
-	fill("old")
+	fillStore("old")
+
 	var checks sync.WaitGroup
-	checks.Go(func() { fill("new") })
-	l.Retain(nil)
+	checks.Go(func() { fillStore("new") })
+	node.Retain(nil) // keeps no quota
 	checks.Wait()
 
-	for b := range l.counters.All() {
-		if strings.Contains(b.key, "old") {
-			t.Fatalf("the store still has %s", b.key)
+	for counter := range node.counters.All() {
+		if strings.Contains(counter.key, "old") {
+			t.Fatalf("the store still has %s", counter.key)
 		}
 	}
 }
@@ -190,18 +196,23 @@ func TestChecksRunDuringAPassOverAllBuckets(t *testing.T) {
 func TestRequestKeepsAllOfItsCounters(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newWithoutProber(t, s, 1)
-		l.max = 1
-		daily := limiter.Bucket{Limit: quota("daily", 1000, limiter.Day), Key: "ann"}
-		monthly := limiter.Bucket{Limit: quota("monthly", 1000, limiter.Month), Key: "ann"}
+		redis := fakeredis.New(t)
+		node := startManualNode(t, redis)
+		node.max = 1 // counter
+		perDay := limiter.Bucket{Key: "ann", Limit: daily(limiter.Limit{ID: "daily", Capacity: 1000})}
+		perMonth := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{ID: "monthly", Capacity: 1000})}
 
-		end := outage(l)
-		served := admitted(t, l, 10, daily, monthly)
-		end()
+		// In an outage, the usage is only in these counters.
+		endOutage := beginOutage(node)
+		if got := sendRequests(t, node, 10, perDay, perMonth); got != 10 {
+			t.Errorf("admitted %d, want 10", got)
+		}
+		endOutage()
 
-		if left := leftInRedis(t, s, daily) + leftInRedis(t, s, monthly); served != 10 || left != 2*990 {
-			t.Errorf("admitted %d, and %d tokens are left; want 10 and twice 990", served, left)
+		for _, bucket := range []limiter.Bucket{perDay, perMonth} {
+			if got := usedInRedis(t, redis, bucket); got != 10 {
+				t.Errorf("%d tokens of the %s quota are used, want 10", got, bucket.Limit.ID)
+			}
 		}
 	})
 }
@@ -209,17 +220,17 @@ func TestRequestKeepsAllOfItsCounters(t *testing.T) {
 func TestStoreIsBoundedInAnOutage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newWithoutProber(t, fakeredis.New(t), 1)
-		limit := quota("q", 1000, limiter.Month)
+		node := startManualNode(t, fakeredis.New(t))
+		limit := monthly(limiter.Limit{Capacity: 1000})
 
-		outage(l)
+		beginOutage(node)
 		for i := range maxCountersInOutage + 1000 {
-			admitted(t, l, 1, limiter.Bucket{Limit: limit, Key: strconv.Itoa(i)})
+			sendRequest(t, node, limiter.Bucket{Key: strconv.Itoa(i), Limit: limit})
 		}
 
-		if l.counters.Len() != maxCountersInOutage || len(l.dirty) != maxCountersInOutage {
-			t.Errorf("got %d counters, of which %d are dirty; want %d",
-				l.counters.Len(), len(l.dirty), maxCountersInOutage)
+		if node.counters.Len() != maxCountersInOutage || len(node.dirty) != maxCountersInOutage {
+			t.Errorf("got %d counters, of which %d have unreported usage; want %d",
+				node.counters.Len(), len(node.dirty), maxCountersInOutage)
 		}
 	})
 }
@@ -228,43 +239,51 @@ func TestStoreIsBoundedInAnOutage(t *testing.T) {
 func TestNeitherFloodsNorLookupsEvictACounter(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newTest(t, nil, 1)
-		l.max = 10
-		ann := limiter.Bucket{Limit: quota("q", 2, limiter.Month), Key: "ann"}
-		flooded := quota("flooded", 2, limiter.Month)
-		admitted(t, l, 2, ann)
+		node := newNodeWithoutRedis()
+		node.max = 10 // counters
+		ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 2})}
+		otherQuota := monthly(limiter.Limit{ID: "flooded", Capacity: 2})
+		sendRequests(t, node, 2, ann)
 
+		// Unknown callers of ann's quota are looked up, and another quota is flooded with keys.
 		for i := range 300 {
-			unknown := limiter.Bucket{Limit: ann.Limit, Key: strconv.Itoa(i)}
-			testutil.Must(l.State(unknown))
-			testutil.Must(l.LastTerms(unknown))
-			l.IsUsedUp([]limiter.Bucket{unknown})
-			admitted(t, l, 1, limiter.Bucket{Limit: flooded, Key: strconv.Itoa(i)})
+			unknown := limiter.Bucket{Key: strconv.Itoa(i), Limit: ann.Limit}
+			testutil.Must(node.State(unknown))
+			testutil.Must(node.LastTerms(unknown))
+			node.IsUsedUp([]limiter.Bucket{unknown})
+
+			sendRequest(t, node, limiter.Bucket{Key: strconv.Itoa(i), Limit: otherQuota})
 		}
 
-		if got := admitted(t, l, 2, ann); got != 0 || l.counters.Len() != l.max {
-			t.Errorf("admitted %d more requests with %d counters, want 0 and %d", got, l.counters.Len(), l.max)
+		if got := sendRequests(t, node, 2, ann); got != 0 {
+			t.Errorf("admitted %d more requests, want that ann's quota is still used up", got)
+		}
+		if got := node.counters.Len(); got != node.max {
+			t.Errorf("the node has %d counters, want %d", got, node.max)
 		}
 	})
 }
 
-// Without Redis, an evicted counter gives its caller a new quota.
+// Each day adds a counter for each caller. Without Redis, evicting one of the current day gives its caller a new quota.
 func TestCountersOfOldPeriodsAreEvictedFirst(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const callers = 500
-		node := newTest(t, nil, 1)
-		node.max = 6553
-		limit := quota("q", 1, limiter.Day)
+		node := newNodeWithoutRedis()
+		node.max = maxCounters / 10 // full after 13 days
+		limit := daily(limiter.Limit{Capacity: 1})
+		wait(time.Hour) // the clock starts at midnight, when the previous day is not closed yet
 
-		wait(time.Hour)
 		for day := range 30 {
-			served := 0
-			for i := range 2 * callers {
-				served += admitted(t, node, 1, limiter.Bucket{Limit: limit, Key: strconv.Itoa(i % callers)})
+			admitted := 0
+			for range 2 {
+				for caller := range callers {
+					admitted += sendRequests(t, node, 1, limiter.Bucket{Key: strconv.Itoa(caller), Limit: limit})
+				}
 			}
-			if served != callers {
-				t.Fatalf("day %d: served %d requests, want one for each of %d callers", day, served, callers)
+
+			if admitted != callers {
+				t.Fatalf("day %d: admitted %d requests, want one for each of %d callers", day, admitted, callers)
 			}
 			wait(24 * time.Hour)
 		}

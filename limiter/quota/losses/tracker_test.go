@@ -6,8 +6,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
+
+// newTracker returns a tracker that ignores what it learns about the servers and the clock of Redis.
+func newTracker(client *redisclient.Client, node string) *Tracker {
+	return New(client, node, func() {}, func(time.Time) {})
+}
 
 func mustSync(t *testing.T, tracker *Tracker) {
 	t.Helper()
@@ -19,17 +25,18 @@ func mustSync(t *testing.T, tracker *Tracker) {
 // startNode returns a tracker that knows only what Redis has.
 func startNode(t *testing.T, redis *fakeredis.Server) *Tracker {
 	t.Helper()
-	tracker := New(redis.Connect(""), "a node", func() {}, func(time.Time) {})
+	tracker := newTracker(redis.Connect(""), "a node")
 	mustSync(t, tracker)
 	return tracker
 }
 
-// warnsOf reports whether a month of 2027 has a warning. The clock of a fake Redis starts on January 15.
-func warnsOf(tracker *Tracker, month time.Month) bool {
+// warningsFor returns the warnings for a month of 2027. The clock of a fake Redis starts on January 15.
+func warningsFor(tracker *Tracker, month time.Month) []string {
 	start := time.Date(2027, month, 1, 0, 0, 0, 0, time.UTC)
-	return len(tracker.Warnings(start.Format("2006-01"), start)) > 0
+	return tracker.Warnings(start.Format("2006-01"), start)
 }
 
+// A fault happens in January. A node that starts in March still warns of that month, but not of February.
 func TestWarningLastsAsLongAsItsPeriod(t *testing.T) {
 	t.Parallel()
 	f := func(name string, fault func(*Tracker, *fakeredis.Server)) {
@@ -37,8 +44,8 @@ func TestWarningLastsAsLongAsItsPeriod(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				redis := fakeredis.New(t)
 				tracker := startNode(t, redis)
-				if warnsOf(tracker, time.January) {
-					t.Fatal("the first start has a warning")
+				if got := warningsFor(tracker, time.January); len(got) > 0 {
+					t.Fatalf("the first start has the warnings %q, want none", got)
 				}
 
 				fault(tracker, redis)
@@ -46,21 +53,28 @@ func TestWarningLastsAsLongAsItsPeriod(t *testing.T) {
 
 				const untilMarch = 45 * 24 * time.Hour
 				redis.StepClock(untilMarch)
-				redis.FastForward(untilMarch)
-
+				redis.FastForward(untilMarch) // expires keys
 				later := startNode(t, redis)
-				if !warnsOf(later, time.January) || warnsOf(later, time.February) {
-					t.Errorf("got %+v, want a warning only for January", later.record)
+
+				if len(warningsFor(later, time.January)) == 0 {
+					t.Errorf("got %+v, want a warning for January", later.record)
+				}
+				if got := warningsFor(later, time.February); len(got) > 0 {
+					t.Errorf("February has the warnings %q, want none", got)
 				}
 				if data, _ := later.MarshalBinary(); len(data) > 1000 {
-					t.Errorf("the record has %d bytes", len(data))
+					t.Errorf("the record has %d bytes, want at most 1000", len(data))
 				}
 			})
 		})
 	}
 
-	f("a probe has noticed a loss", func(tracker *Tracker, redis *fakeredis.Server) { tracker.NoteDataLoss(redis.Now()) })
-	f("Redis is empty", func(_ *Tracker, redis *fakeredis.Server) { redis.FlushAll() })
+	f("a probe has noticed a loss", func(tracker *Tracker, redis *fakeredis.Server) {
+		tracker.NoteDataLoss(redis.Now())
+	})
+	f("Redis is empty", func(_ *Tracker, redis *fakeredis.Server) {
+		redis.FlushAll()
+	})
 	f("unsent usage", func(tracker *Tracker, redis *fakeredis.Server) {
 		tracker.SetUnsent([]string{"2027-01"}, redis.Now())
 	})
@@ -76,40 +90,47 @@ func TestWarningLastsAsLongAsItsPeriod(t *testing.T) {
 	})
 }
 
-// The clock goes back between the two messages, and the second one overtakes the first.
+// A node announces unsent usage, and then that it has sent it. The second message must win, although the clock went
+// back in between, and although a copy of the first one arrives last.
 func TestLateAnnouncementDoesNotWarn(t *testing.T) {
 	t.Parallel()
 	var messages [][]byte
-	sender := New(nil, "sender", func() {}, func(time.Time) {})
+	sender := newTracker(nil, "sender")
 	sender.SetBroadcast(func(message []byte) { messages = append(messages, message) })
 	sender.SetUnsent([]string{"2027-01"}, time.Unix(2000, 0))
 	sender.SetUnsent(nil, time.Unix(1000, 0))
+	hasUnsent, hasSentAll := messages[0], messages[1]
 
-	receiver := New(nil, "receiver", func() {}, func(time.Time) {})
-	for _, i := range []int{0, 1, 0} {
-		if err := receiver.Merge(messages[i]); err != nil {
+	receiver := newTracker(nil, "receiver")
+	for _, message := range [][]byte{hasUnsent, hasSentAll, hasUnsent} {
+		if err := receiver.Merge(message); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	if warnsOf(receiver, time.January) {
-		t.Errorf("got %+v, want no warning", receiver.record)
+	if got := warningsFor(receiver, time.January); len(got) > 0 {
+		t.Errorf("got the warnings %q, want none", got)
 	}
 }
 
-// A later release must still find the record, and understand it.
+// The keys and the format of the record are pinned, because other releases must find and understand it.
 func TestStoredFormat(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
-		_ = redis.Set("rate:test:value:losses", `{"lost_at": "2027-01-02T00:00:00Z", "evicted_at": "2027-01-03T00:00:00Z",
-			"unsent": {"a": {"periods": ["2027-01"], "at": "2027-01-04T00:00:00Z"}}, "later": 1}`)
+		_ = redis.Set("rate:test:value:losses", `{
+			"lost_at": "2027-01-02T00:00:00Z",
+			"evicted_at": "2027-01-03T00:00:00Z",
+			"unsent": {"a": {"periods": ["2027-01"], "at": "2027-01-04T00:00:00Z"}},
+			"field_of_a_later_release": 1
+		}`)
 
-		got := startNode(t, redis).Warnings("2027-01", time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC))
-		if len(got) != 3 {
-			t.Errorf("got %q, want three warnings", got)
+		tracker := startNode(t, redis)
+
+		if got := warningsFor(tracker, time.January); len(got) != 3 {
+			t.Errorf("got %q, want a warning each for the loss, the eviction and the unsent usage", got)
 		}
 		redis.CheckGet(t, "rate:test:losses:generation", "1")
-		redis.CheckGet(t, "rate:test:losses:counting-since:31", "2027-01-15T08:00:00Z")
+		redis.CheckGet(t, "rate:test:losses:counting-since:31", "2027-01-15T08:00:00Z") // one of the markers
 	})
 }
