@@ -80,18 +80,7 @@ routes:
 		t.Fatal(err)
 	}
 
-	// A revocation is durable at once, unless a call times out. On a busy machine, reading 9 MiB can take longer than
-	// the highest redis.timeout_ms. The operator then repeats the revocation.
-	isDurable := func() bool {
-		return node.AdminRequest("POST", "/auth/revocations", `{"jti": "stolen"}`).Status == 200
-	}
-	if !isDurable() {
-		if node.Log.Line("i/o timeout") == "" && node.Log.Line("deadline exceeded") == "" {
-			t.Fatal("the revocation is not durable, although no call has timed out")
-		}
-		testutil.Eventually(t, "the revocation is durable", isDurable)
-	}
-
+	revokeStolenToken(t, node)
 	for _, key := range keys {
 		testutil.Eventually(t, key+" has another value, or expires", func() bool {
 			node.Get("/limited")
