@@ -279,14 +279,17 @@ routes:
 	expectStatuses(t, node, "/invoice", 4, "3×200 1×429", ann...)
 
 	// The upstream may serve these requests like those on a route with plans, so they must not be free.
-	for _, line := range []string{
-		"GET /api/", "GET /API", "GET /billing/../api", "GET /billing/..%2fapi", "GET /billing/..;/api",
-		"POST /billing/report", "GET /billing/report.php/x",
+	for line, want := range map[string]int{
+		"GET /api/":                 400,
+		"GET /API":                  400,
+		"GET /billing/../api":       400,
+		"GET /billing/..%2fapi":     400,
+		"GET /billing/..;/api":      400,
+		"POST /billing/report":      405,
+		"GET /billing/report.php/x": 400,
 	} {
 		request := fmt.Sprintf("%s HTTP/1.1\r\nHost: a\r\n%s: %s\r\n\r\n", line, ann[0], ann[1])
-		if resp := harness.RequestRaw(t, node.Addr, request); resp.Status == http.StatusOK {
-			t.Errorf("%s is served without a quota", line)
-		}
+		checkStatus(t, line, harness.RequestRaw(t, node.Addr, request), want)
 	}
 }
 

@@ -19,6 +19,13 @@ routes: [{path: /a, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 1, p
 		t.Fatalf("got status %d, want 429", resp.Status)
 	}
 
+	for _, name := range []string{"RateLimit", "Retry-After", "X-Request-ID"} {
+		if resp.Header.Get(name) == "" {
+			t.Errorf("the 429 lacks %s", name)
+		}
+	}
+
+	// Each of these headers and their relatives must be exposed, or a script cannot read it.
 	exposed := strings.ToLower(" " + resp.Header.Get("Access-Control-Expose-Headers") + ",")
 	for name := range resp.Header {
 		name = strings.ToLower(name)
