@@ -138,10 +138,13 @@ func TestStaleBodiesAreBoundedToo(t *testing.T) {
 }
 
 // Each request revalidates the response, and its client reads nothing. There is memory to send 20 different bodies: a
-// quarter of 16 MiB, divided by 200 KiB. Twice as many downloads fit only if they count as one.
+// quarter of 16 MiB, divided by 200 KiB. 40 downloads of one body must leave room for another.
 func TestRevalidatedBodyCountsOnce(t *testing.T) {
 	t.Parallel()
 	proxy := newGateway(16*MiB, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+		if string(r.URI().Path()) == "/other" {
+			return streamAtOnce("max-age=86400", 200*KiB)(r, resp)
+		}
 		resp.Header.Set("Cache-Control", "no-cache")
 		resp.Header.Set("Etag", `"a"`)
 		if len(r.Header.Peek("If-None-Match")) > 0 {
@@ -152,10 +155,15 @@ func TestRevalidatedBodyCountsOnce(t *testing.T) {
 		return nil
 	})
 	defer proxy.cache.Close()
+	send(t, proxy, "GET /other").readBody()
 
 	for i := range 40 {
 		if status := send(t, proxy, "GET /").header("Cache-Status"); !strings.HasSuffix(status, "stored") {
 			t.Fatalf("download %d of the same body: got Cache-Status: %s, want it to be stored", i, status)
 		}
+	}
+
+	if !isStored(t, proxy, "/other") {
+		t.Error("there is no memory left to send another stored body")
 	}
 }
