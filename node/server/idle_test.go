@@ -28,7 +28,8 @@ func TestIdleConnectionsAreParked(t *testing.T) {
 		t.Errorf("the server received %d of 4 requests over %d connections, want one", got, open)
 	}
 
-	// The server notices when the client of a parked connection leaves.	server.waitUntilParked(t)
+	// The server notices when the client of a parked connection leaves.
+	server.waitUntilParked(t)
 	_ = conn.Close()
 	testutil.Eventually(t, "the connection is closed", func() bool { return server.listener.openConns() == 0 })
 }
