@@ -3,6 +3,7 @@ package openapi
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -14,7 +15,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-const routes = `
+// overlappingRoutes have wildcards and parameters that lead to the same paths.
+const overlappingRoutes = `
 jwt: {secret: some-secret}
 routes:
   - path: "/users/*"
@@ -32,94 +34,125 @@ routes:
   - {path: "/exact", upstream: "http://a", methods: [GET], hosts: ["b.example"]}
 `
 
-func TestDocument(t *testing.T) {
-	t.Parallel()
-	cfg, err := config.Parse([]byte(routes), func(string) (string, bool) { return "", false })
+// parse returns a valid configuration.
+func parse(t *testing.T, text string) *config.Config {
+	t.Helper()
+	cfg, err := config.Parse([]byte(text), func(string) (string, bool) { return "", false })
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := Document(cfg, "v1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	return cfg
+}
 
-	var doc struct {
-		OpenAPI string
-		Paths   map[string]map[string]struct {
-			OperationID string `json:"operationId"`
-			Description string
-			Parameters  []struct{ Name, In string }
-			Security    []map[string][]string
-			Responses   map[string]any
+// generate returns the document for a configuration, as JSON.
+func generate(t *testing.T, configuration string) []byte {
+	t.Helper()
+	text, err := Document(parse(t, configuration), "v1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return text
+}
+
+// decodedDocument has the parts of a document that the tests look at.
+type decodedDocument struct {
+	OpenAPI string
+	Paths   map[string]map[string]struct { // by path and method
+		OperationID string `json:"operationId"`
+		Description string
+		Parameters  []struct{ Name, In string }
+		Security    []map[string][]string
+		Responses   map[string]any
+	}
+}
+
+// generateAndDecode returns the document for a configuration.
+func generateAndDecode(t *testing.T, configuration string) (doc decodedDocument) {
+	t.Helper()
+	if err := json.Unmarshal(generate(t, configuration), &doc); err != nil {
+		t.Fatal(err)
+	}
+	return doc
+}
+
+// A route that ends in /* serves two paths: its prefix, and all below it.
+func TestDocumentHasTheMethodsOfAllRoutesForAPath(t *testing.T) {
+	t.Parallel()
+
+	doc := generateAndDecode(t, overlappingRoutes)
+
+	if doc.OpenAPI != "3.0.3" {
+		t.Errorf("openapi is %q, want 3.0.3", doc.OpenAPI)
+	}
+	for path, want := range map[string][]string{
+		"/users":                               {"delete", "get", "post"},
+		"/users/{id}":                          {"delete", "get", "post", "put"}, // of /users/:id and /users/*
+		"/users/{name}/{path}":                 {"get"},
+		"/users/path":                          {"get"},
+		"/shops/{part1}/{path}":                {"get"},
+		"/shops/{part1}/{path}/{rest_of_path}": {"get"},
+		"/exact":                               {"delete", "get", "head", "options", "patch", "post", "put"},
+		"/":                                    {"get"},
+		"/{path}":                              {"get"},
+		"/health":                              {"get"}, // is built in
+	} {
+		if got := slices.Sorted(maps.Keys(doc.Paths[path])); !slices.Equal(got, want) {
+			t.Errorf("%s has %v, want %v", path, got, want)
 		}
 	}
-	if err := json.Unmarshal(text, &doc); err != nil {
-		t.Fatal(err)
+}
+
+func TestOperationsDescribeTheRulesOfTheirRoute(t *testing.T) {
+	t.Parallel()
+	doc := generateAndDecode(t, overlappingRoutes)
+
+	// This route needs a token, and has a rate limit.
+	protected := doc.Paths["/users"]["get"]
+	if len(protected.Security) != 1 || len(protected.Parameters) != 0 {
+		t.Errorf("GET /users is %+v, want one way to log in, and no parameters", protected)
 	}
-	if doc.OpenAPI != "3.0.3" {
-		t.Errorf("openapi is %q", doc.OpenAPI)
+	if protected.Responses["401"] == nil || protected.Responses["429"] == nil {
+		t.Errorf("GET /users has the responses %v, want 401 and 429", protected.Responses)
+	}
+	if want := "At most 5 requests per second for each user, burst 9."; protected.Description != want {
+		t.Errorf("GET /users has the description %q, want %q", protected.Description, want)
 	}
 
-	f := func(path string, methods ...string) {
-		t.Helper()
-		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			t.Helper()
-			var got []string
-			for method := range doc.Paths[path] {
-				got = append(got, method)
-			}
-			slices.Sort(got)
-			if !slices.Equal(got, methods) {
-				t.Errorf("%s has %v, want %v", path, got, methods)
-			}
-		})
-	}
-
-	f("/users", "delete", "get", "post")
-	f("/users/{id}", "delete", "get", "post", "put")
-	f("/users/{name}/{path}", "get")
-	f("/users/path", "get")
-	f("/shops/{part1}/{path}", "get")
-	f("/shops/{part1}/{path}/{rest_of_path}", "get")
-	f("/exact", "delete", "get", "head", "options", "patch", "post", "put")
-	f("/", "get")
-	f("/{path}", "get")
-	f("/health", "get")
-
-	get := doc.Paths["/users"]["get"]
-	hasErrorResponses := get.Responses["401"] != nil && get.Responses["429"] != nil
-	if len(get.Security) != 1 || !hasErrorResponses || len(get.Parameters) != 0 {
-		t.Errorf("GET /users is %+v", get)
-	}
-	if want := "At most 5 requests per second for each user, burst 9."; get.Description != want {
-		t.Errorf("description %q, want %q", get.Description, want)
-	}
-
+	// This one is open. A 429 is possible on every route.
 	open := doc.Paths["/users/{id}"]["delete"]
 	if len(open.Security) != 0 || open.Responses["401"] != nil || open.Responses["429"] == nil {
-		t.Errorf("DELETE /users/{id} is %+v", open)
+		t.Errorf("DELETE /users/{id} is %+v, want no security, no 401, and a 429", open)
 	}
+}
 
-	ids := map[string]bool{}
-	shapes := map[string]bool{}
+// OpenAPI demands this, and overlapping routes could easily violate it.
+func TestPathsOperationIDsAndParametersAreUnique(t *testing.T) {
+	t.Parallel()
+	doc := generateAndDecode(t, overlappingRoutes)
+
+	seenShapes := map[string]bool{}
+	seenIDs := map[string]bool{}
 	for path, operations := range doc.Paths {
 		shape := parameterName.ReplaceAllString(path, "{}")
-		if shapes[shape] {
+		if seenShapes[shape] {
 			t.Errorf("another path differs from %s only in its parameter names", path)
 		}
-		shapes[shape] = true
-		for method, op := range operations {
-			if ids[op.OperationID] {
-				t.Errorf("%s %s: operationId %q is not unique", method, path, op.OperationID)
+		seenShapes[shape] = true
+
+		for method, operation := range operations {
+			if seenIDs[operation.OperationID] {
+				t.Errorf("%s %s: operationId %q is not unique", method, path, operation.OperationID)
 			}
-			ids[op.OperationID] = true
-			for _, p := range op.Parameters {
-				if p.In != "path" || strings.Count(path, "{"+p.Name+"}") != 1 {
-					t.Errorf("%s %s declares %+v", method, path, p)
+			seenIDs[operation.OperationID] = true
+
+			// The operation declares exactly the parameters in its path.
+			for _, parameter := range operation.Parameters {
+				if parameter.In != "path" || strings.Count(path, "{"+parameter.Name+"}") != 1 {
+					t.Errorf("%s %s declares %+v", method, path, parameter)
 				}
 			}
-			if len(op.Parameters) != strings.Count(path, "{") {
-				t.Errorf("%s %s declares %d parameters", method, path, len(op.Parameters))
+			if got, want := len(operation.Parameters), strings.Count(path, "{"); got != want {
+				t.Errorf("%s %s declares %d parameters, want %d", method, path, got, want)
 			}
 		}
 	}
@@ -128,14 +161,8 @@ func TestDocument(t *testing.T) {
 // validDocument returns the document. It fails the test unless another library finds it valid.
 func validDocument(t *testing.T, configuration string) *openapi3.T {
 	t.Helper()
-	cfg, err := config.Parse([]byte(configuration), func(string) (string, bool) { return "", false })
-	if err != nil {
-		t.Fatal(err)
-	}
-	text, err := Document(cfg, "v1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	text := generate(t, configuration)
+
 	doc, err := openapi3.NewLoader().LoadFromData(text)
 	if err != nil {
 		t.Fatalf("%v:\n%s", err, text)
@@ -148,57 +175,66 @@ func validDocument(t *testing.T, configuration string) *openapi3.T {
 
 func TestDocumentIsValid(t *testing.T) {
 	t.Parallel()
-	validDocument(t, routes)
+	validDocument(t, overlappingRoutes)
 	validDocument(t, "routes: []")
 	validDocument(t, "server: {builtin: {docs: off, metrics: admin}}")
+}
 
-	shipped, err := os.ReadFile("../../../config.yaml")
-	if err != nil {
-		t.Fatal(err)
+// A document can have only one GET /a, so it describes the first such route.
+func TestHostsAreListedAsServers(t *testing.T) {
+	t.Parallel()
+	doc := validDocument(t, `
+routes:
+  - {path: /a, upstream: "http://a", methods: [GET], hosts: ["a.example", "*.b.example"]}
+  - {path: /a, upstream: "http://b", methods: [GET], hosts: ["c.example"]}
+  - {path: /b, upstream: "http://b"}
+`)
+
+	var got []string
+	for _, server := range *doc.Paths.Find("/a").Get.Servers {
+		got = append(got, server.URL)
 	}
-	doc := validDocument(t, strings.Replace(string(shipped), "\nroutes:\n", `
+	if want := []string{"//a.example", "//{name}.b.example"}; !slices.Equal(got, want) {
+		t.Errorf("servers of /a are %v, want %v", got, want)
+	}
+
+	if servers := doc.Paths.Find("/b").Get.Servers; servers != nil {
+		t.Errorf("servers of /b are %v, want none of its own", *servers)
+	}
+}
+
+// The configuration is the config.yaml of the repository, with an API key and with a route that requires a scope.
+func TestDocumentOfTheShippedConfigurationIsComplete(t *testing.T) {
+	t.Parallel()
+	shipped := string(testutil.Must(os.ReadFile("../../../config.yaml")))
+
+	doc := validDocument(t, strings.Replace(shipped, "\nroutes:\n", `
 api_keys: [{name: shop, hash: "sha256:`+strings.Repeat("0", 64)+`"}]
 routes:
   - {path: "/api/orders/*", upstream: "http://orders", auth_required: true, require: {scope: "orders:read"}}
 `, 1))
 
-	op := doc.Paths.Find("/api/users/{path}").Post
+	post := doc.Paths.Find("/api/users/{path}").Post
 	for _, status := range []int{401, 404, 405, 413, 429, 502, 503, 504} {
-		r := op.Responses.Status(status)
-		if r == nil || r.Value.Content["application/problem+json"] == nil ||
-			r.Value.Headers["X-RateLimit-Remaining"] == nil {
-			t.Errorf("POST /api/users/{path} has no complete response %d", status)
+		resp := post.Responses.Status(status)
+		if resp == nil {
+			t.Fatalf("POST /api/users/{path} has no response %d", status)
+		}
+		if resp.Value.Content["application/problem+json"] == nil || resp.Value.Headers["X-RateLimit-Remaining"] == nil {
+			t.Errorf("its response %d lacks the problem document or the headers of the rate limit", status)
 		}
 	}
 
 	want := "Forwarded unchanged; at most 4194304 bytes"
-	if op.RequestBody == nil || op.RequestBody.Value.Description != want {
-		t.Errorf("its body is %+v, want %q", op.RequestBody, want)
+	if post.RequestBody == nil || post.RequestBody.Value.Description != want {
+		t.Errorf("its body is %+v, want %q", post.RequestBody, want)
 	}
-	if ways := *op.Security; len(ways) != 2 || ways[0]["bearer"] == nil || ways[1]["apiKey"] == nil {
+	if ways := *post.Security; len(ways) != 2 || ways[0]["bearer"] == nil || ways[1]["apiKey"] == nil {
 		t.Errorf("its security is %v, want bearer or apiKey", ways)
 	}
-	if r := doc.Paths.Find("/api/orders/{path}").Get.Responses.Status(403); r == nil {
+
+	if doc.Paths.Find("/api/orders/{path}").Get.Responses.Status(403) == nil {
 		t.Error("GET /api/orders/{path} has no response 403, though it requires a scope")
-	}
-}
-
-func TestHostsAreListedAsServers(t *testing.T) {
-	t.Parallel()
-	doc := validDocument(t, `routes:
-  - {path: /a, upstream: "http://a", methods: [GET], hosts: ["a.example", "*.b.example"]}
-  - {path: /a, upstream: "http://b", methods: [GET], hosts: ["c.example"]}
-  - {path: /b, upstream: "http://b"}`)
-
-	var got []string
-	for _, s := range *doc.Paths.Find("/a").Get.Servers {
-		got = append(got, s.URL)
-	}
-	if want := []string{"//a.example", "//{name}.b.example"}; !slices.Equal(got, want) {
-		t.Errorf("servers of /a are %v, want %v", got, want)
-	}
-	if s := doc.Paths.Find("/b").Get.Servers; s != nil {
-		t.Errorf("servers of /b are %v, want none of its own", *s)
 	}
 }
 
@@ -212,48 +248,50 @@ func TestDocumentOfManyRoutesIsSmall(t *testing.T) {
 		fmt.Fprintf(&text, route+"\n", i)
 	}
 
-	cfg, err := config.Parse([]byte(text.String()), func(string) (string, bool) { return "", false })
-	if err != nil {
-		t.Fatal(err)
+	size := len(generate(t, text.String()))
+
+	if size > 6<<20 {
+		t.Errorf("the document has %d bytes, want at most 6 MiB", size)
 	}
-	out, err := Document(cfg, "v1")
-	if err != nil || len(out) > 6<<20 {
-		t.Errorf("%d bytes, %v, want at most 6 MiB", len(out), err)
-	}
-	t.Logf("%d bytes", len(out))
 }
 
-func TestSecuritySchemes(t *testing.T) {
+func TestSecurityListsTheConfiguredWaysToLogIn(t *testing.T) {
 	t.Parallel()
-	f := func(settings, want string) {
-		t.Helper()
-		t.Run(testutil.CaseName(settings), func(t *testing.T) {
-			t.Helper()
-			cfg, err := config.Parse([]byte("{"+settings+"}"), func(string) (string, bool) { return "", false })
-			if err != nil {
-				t.Fatal(err)
-			}
-			text, err := json.Marshal(securityRequirements(cfg, &cfg.Routes[0]))
-			if err != nil || string(text) != want {
-				t.Errorf("%s: got %s, %v, want %s", settings, text, err, want)
+	const (
+		jwt     = "jwt: {secret: x}\n"
+		apiKeys = `
+api_keys: [{name: a, hash: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}]
+`
+	)
+	tests := []struct{ name, config, want string }{
+		{"an open route", `routes: [{path: /a, upstream: "http://a"}]`, `null`},
+		{"tokens", jwt + `routes: [{path: /a, upstream: "http://a", auth_required: true}]`, `[{"bearer":[]}]`},
+		{"API keys", apiKeys + `routes: [{path: /a, upstream: "http://a", auth_required: true}]`, `[{"apiKey":[]}]`},
+		{
+			name:   "both, or nothing",
+			config: jwt + apiKeys + `routes: [{path: /a, upstream: "http://a", auth_optional: true}]`,
+			want:   `[{"bearer":[]},{"apiKey":[]},{}]`,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			cfg := parse(t, test.config)
+
+			got, err := json.Marshal(securityRequirements(cfg, &cfg.Routes[0]))
+
+			if err != nil || string(got) != test.want {
+				t.Errorf("got %s and %v, want %s", got, err, test.want)
 			}
 		})
 	}
-
-	const (
-		secret = "jwt: {secret: x}, "
-		keys   = `api_keys: [{name: a, hash: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}], `
-	)
-	f(`routes: [{path: /a, upstream: "http://a"}]`, "null")
-	f(secret+`routes: [{path: /a, upstream: "http://a", auth_required: true}]`, `[{"bearer":[]}]`)
-	f(keys+`routes: [{path: /a, upstream: "http://a", auth_required: true}]`, `[{"apiKey":[]}]`)
-	f(secret+keys+`routes: [{path: /a, upstream: "http://a", auth_optional: true}]`, `[{"bearer":[]},{"apiKey":[]},{}]`)
 }
 
 func TestMiddlewareCanRespondWithAnyStatus(t *testing.T) {
 	t.Parallel()
-	r := &config.Route{Path: []string{"/a"}, Access: config.Access{Middleware: []string{"a"}}}
-	responses := routeOperation(&config.Config{}, r).Responses
+	route := &config.Route{Path: []string{"/a"}, Access: config.Access{Middleware: []string{"a"}}}
+
+	responses := routeOperation(&config.Config{}, route).Responses
+
 	if len(responses) != 1 || responses["default"] == nil {
 		t.Errorf("got %v, want only the default", responses)
 	}
