@@ -137,6 +137,7 @@ func repetitionsToFillTCP(r request) int {
 	return min(1+socketBuffers/(1+r.reply.Body+r.reply.Long), 50)
 }
 
+// http1Client writes raw HTTP/1.1.
 type http1Client struct {
 	conn   net.Conn
 	reader *bufio.Reader
@@ -146,6 +147,7 @@ func newHTTP1Client(conn net.Conn) *http1Client {
 	return &http1Client{conn: conn, reader: bufio.NewReader(conn)}
 }
 
+// http1Header returns the text of a request, up to its empty line.
 func http1Header(r request) []byte {
 	text := fmt.Appendf(nil, "%s %s HTTP/1.1\r\nhost: localhost\r\n", cmp.Or(r.method, "GET"), r.target)
 	for field := range slices.Chunk(r.allFields(), 2) {
@@ -271,6 +273,7 @@ func (c *http2Client) send(r request, upTo stage) error {
 	return err
 }
 
+// readFrame reads one frame, and updates the state of the latest stream. A reset of that stream is an error.
 func (c *http2Client) readFrame() error {
 	frame, err := c.framer.ReadFrame()
 	if err != nil || frame.Header().StreamID != c.id {

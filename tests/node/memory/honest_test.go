@@ -32,12 +32,14 @@ var honestClients = []struct {
 	{"the keep-alive of gRPC", []protocol{h2, h2TLS}, checkKeepAlive},
 }
 
-func get(url string) *http.Request { return testutil.Must(http.NewRequest("GET", url, nil)) }
+// newGet returns a request for [checkServed].
+func newGet(url string) *http.Request { return testutil.Must(http.NewRequest("GET", url, nil)) }
 
-func checkLargeCookies(t *testing.T, n *node) {
-	c := testutil.Must(n.connect())
+// checkLargeCookies sends and receives 15 kB of cookies on one connection, through routes that handle them differently.
+func checkLargeCookies(t *testing.T, node *node) {
+	client := testutil.Must(node.connect())
 	for _, route := range []string{"/plain/", "/h2c/", "/form/", "/auth/", "/plain/"} {
-		checkStatus(t, c, 200, request{
+		checkStatus(t, client, 200, request{
 			target: route,
 			fields: []string{"cookie", strings.Repeat("session="+long(3740)+"; ", 4) + "a=1"},
 			reply:  reply{Long: 15_000, In: inCookies},
@@ -45,13 +47,15 @@ func checkLargeCookies(t *testing.T, n *node) {
 	}
 }
 
-func checkLargeResponseHeader(t *testing.T, n *node) {
-	c := testutil.Must(n.connect())
-	checkStatus(t, c, 200, request{target: "/plain/", reply: reply{Long: 200_000, Body: 500_000}})
-	checkStatus(t, c, 200, request{target: "/plain/"})
+// checkLargeResponseHeader gets a response with a header of 200 kB, and then another one on the same connection.
+func checkLargeResponseHeader(t *testing.T, node *node) {
+	client := testutil.Must(node.connect())
+	checkStatus(t, client, 200, request{target: "/plain/", reply: reply{Long: 200_000, Body: 500_000}})
+	checkStatus(t, client, 200, request{target: "/plain/"})
 }
 
-func checkLargeForms(t *testing.T, n *node) {
+// checkLargeForms posts 1,000 fields in both encodings. The middleware must be able to read the last one.
+func checkLargeForms(t *testing.T, node *node) {
 	var encoded, parts bytes.Buffer
 	writer := multipart.NewWriter(&parts)
 	for i := range 999 {
@@ -62,8 +66,9 @@ func checkLargeForms(t *testing.T, n *node) {
 	_ = writer.WriteField("last", "1")
 	_ = writer.Close()
 
-	client, url := n.honestClient(new(tls.Config))
-	for contentType, body := range map[string]*bytes.Buffer{urlEncoded: &encoded, writer.FormDataContentType(): &parts} {
+	client, url := node.honestClient(new(tls.Config))
+	forms := map[string]*bytes.Buffer{urlEncoded: &encoded, writer.FormDataContentType(): &parts}
+	for contentType, body := range forms {
 		req := testutil.Must(http.NewRequest("POST", url+"/form/", body))
 		req.Header.Set("Content-Type", contentType)
 		if got := checkServed(t, client, req).Header.Get("X-Last"); got != "1" {
@@ -72,10 +77,11 @@ func checkLargeForms(t *testing.T, n *node) {
 	}
 }
 
-func checkPostQuantum(t *testing.T, n *node) {
+// checkPostQuantum connects with the key exchanges that have the largest ClientHello.
+func checkPostQuantum(t *testing.T, node *node) {
 	for _, group := range []tls.CurveID{tls.X25519MLKEM768, tls.SecP384r1MLKEM1024} {
-		client, url := n.honestClient(&tls.Config{CurvePreferences: []tls.CurveID{group}})
-		checkServed(t, client, get(url+"/plain/"))
+		client, url := node.honestClient(&tls.Config{CurvePreferences: []tls.CurveID{group}})
+		checkServed(t, client, newGet(url+"/plain/"))
 	}
 }
 
@@ -85,30 +91,31 @@ var longChain = sync.OnceValue(func() tls.Certificate {
 
 // A session ticket contains the client's certificates, and comes back in the next ClientHello. Another node cannot read
 // it, and so gets the certificates too.
-func checkLongChain(t *testing.T, n *node) {
-	other := startNode(t, n.protocol, "")
+func checkLongChain(t *testing.T, first *node) {
+	other := startNode(t, first.protocol, "")
 
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		sessions := tls.NewLRUClientSessionCache(1)
-		for _, to := range []*node{n, n, other} {
+		for _, to := range []*node{first, first, other} {
 			client, url := to.honestClient(&tls.Config{
 				MaxVersion:           version,
 				ClientSessionCache:   sessions,
 				GetClientCertificate: present(longChain()),
 			})
-			checkServed(t, client, get(url+"/plain/"))
+			checkServed(t, client, newGet(url+"/plain/"))
 		}
 	}
 }
 
-func checkResumption(t *testing.T, n *node) {
-	client, url := n.honestClient(&tls.Config{
+// checkResumption connects twice with a client certificate. The second connection must resume the session.
+func checkResumption(t *testing.T, node *node) {
+	client, url := node.honestClient(&tls.Config{
 		ClientSessionCache:   tls.NewLRUClientSessionCache(1),
 		GetClientCertificate: present(clientChain(1, rootKey)),
 	})
 
-	checkServed(t, client, get(url+"/plain/"))
-	if !checkServed(t, client, get(url+"/plain/")).TLS.DidResume {
+	checkServed(t, client, newGet(url+"/plain/"))
+	if !checkServed(t, client, newGet(url+"/plain/")).TLS.DidResume {
 		t.Error("the second connection needed a full handshake")
 	}
 }
@@ -119,16 +126,17 @@ func present(chain tls.Certificate) func(*tls.CertificateRequestInfo) (*tls.Cert
 }
 
 // gRPC sends a PING, and waits for the answer. At its shortest interval, these are the PINGs of eight hours.
-func checkKeepAlive(t *testing.T, n *node) {
-	c := testutil.Must(n.connect()).(*http2Client)
+func checkKeepAlive(t *testing.T, node *node) {
+	client := testutil.Must(node.connect()).(*http2Client)
 	for i := range 3000 {
-		if err := ping(c.framer); err != nil {
+		if err := ping(client.framer); err != nil {
 			t.Fatalf("PING %d: %v", i, err)
 		}
 	}
-	checkStatus(t, c, 200, request{target: "/plain/"})
+	checkStatus(t, client, 200, request{target: "/plain/"})
 }
 
+// checkStatus sends a request, reads its whole response, and ends the test unless it has the wanted status.
 func checkStatus(t *testing.T, c client, want int, r request) {
 	t.Helper()
 	if got, err := c.exchange(r); got != want || err != nil {

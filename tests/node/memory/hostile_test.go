@@ -22,6 +22,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// An upstream sends what is cheap on the wire, but expensive to keep. Its clients must get a 502, and the peak of the
+// node's memory may grow by at most half of its limit.
 func TestHostileUpstreamGetsLittleMemory(t *testing.T) {
 	t.Parallel()
 
@@ -87,10 +89,15 @@ func TestHostileUpstreamGetsLittleMemory(t *testing.T) {
 	for _, test := range tests {
 		t.Run(testutil.CaseName(test.name), func(t *testing.T) {
 			t.Parallel()
-			n := startLimitedNode(t, h1, test.upstream.startRoute(t))
+			node := startLimitedNode(t, h1, test.upstream.startRoute(t))
 
-			checkPeak(n, halfOfMemory(), func() error {
-				return n.sendAtOnce(test.clients, request{target: "/foreign/"}, 502)
+			checkPeak(node, halfOfMemory(), func() error {
+				return node.send(load{
+					connections:  test.clients,
+					requests:     test.clients,
+					requestAt:    always(request{target: "/foreign/"}),
+					wantStatuses: []int{502},
+				})
 			})
 		})
 	}
@@ -130,15 +137,21 @@ func TestLongListsOfAnUpstreamTakeLittleTime(t *testing.T) {
 	for _, test := range tests {
 		t.Run(testutil.CaseName(test.name), func(t *testing.T) {
 			t.Parallel()
-			n := startLimitedNode(t, h1, test.upstream.startRoute(t)+"    cache: true\n")
+			routeWithCache := test.upstream.startRoute(t) + "    cache: true\n"
+			node := startLimitedNode(t, h1, routeWithCache)
 
 			// The node may serve such a response or refuse it, as long as it is quick.
-			before := n.cpuTime()
-			checkPeak(n, halfOfMemory(), func() error {
-				return n.sendAll(1, responses, func(int) request { return request{target: "/foreign/"} }, 200, 502)
+			before := node.cpuTime()
+			checkPeak(node, halfOfMemory(), func() error {
+				return node.send(load{
+					connections:  1,
+					requests:     responses,
+					requestAt:    always(request{target: "/foreign/"}),
+					wantStatuses: []int{200, 502},
+				})
 			})
 
-			used := n.cpuTime() - before
+			used := node.cpuTime() - before
 			t.Logf("%d responses have taken %s of CPU time", responses, used)
 			if used > allowed {
 				t.Errorf("%d responses have taken %s of CPU time, want at most %s", responses, used, allowed)
@@ -147,7 +160,8 @@ func TestLongListsOfAnUpstreamTakeLittleTime(t *testing.T) {
 	}
 }
 
-// These upstreams come close to what the hostile ones do.
+// These upstreams come close to what the hostile ones do: many PINGs, a header of 200 kB, and 300 cookies. The limits
+// that stop the hostile ones must not stop them.
 func TestHonestUpstreamsAreServed(t *testing.T) {
 	t.Parallel()
 
@@ -165,12 +179,15 @@ func TestHonestUpstreamsAreServed(t *testing.T) {
 			EndStream:     true,
 		})
 	})
-	c := testutil.Must(startNode(t, h1, keepingAlive.startRoute(t)).connect())
+	node := startNode(t, h1, keepingAlive.startRoute(t))
+	client := testutil.Must(node.connect())
 
-	checkStatus(t, c, 200, request{target: "/foreign/"})
+	checkStatus(t, client, 200, request{target: "/foreign/"}) // the route to keepingAlive
+
+	// The usual upstream of these tests sends what a request's reply describes.
 	for _, route := range []string{"/plain/", "/h2c/", "/cache/"} {
-		checkStatus(t, c, 200, request{target: route + "cache-tags", reply: reply{Long: 200_000}})
-		checkStatus(t, c, 200, request{target: route + "cookies", reply: reply{Short: 300, In: inCookies}})
+		checkStatus(t, client, 200, request{target: route + "cache-tags", reply: reply{Long: 200_000}})
+		checkStatus(t, client, 200, request{target: route + "cookies", reply: reply{Short: 300, In: inCookies}})
 	}
 }
 

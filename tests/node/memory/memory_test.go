@@ -54,26 +54,31 @@ type row struct {
 	attack func(*node) error
 }
 
+// Each row is a way to make a node hold memory. Many clients from one address misbehave in that way, and must not hold
+// more than the node plans for them. The limits that ensure this must still let honest clients through.
 func TestOneAddressHoldsLittleMemory(t *testing.T) {
-	for _, p := range allProtocols {
-		for _, r := range rows() {
-			if r.runsWith(p) {
-				t.Run(testutil.CaseName(r.name)+"/"+p.name, func(t *testing.T) {
-					t.Parallel()
-					n := startNode(t, p, r.sections)
-					r.checkRequests(n)
-					checkMemory(n, r.allowedBytes(), r.run)
-				})
+	for _, protocol := range allProtocols {
+		for _, row := range rows() {
+			if !row.runsWith(protocol) {
+				continue
 			}
+			t.Run(testutil.CaseName(row.name)+"/"+protocol.name, func(t *testing.T) {
+				t.Parallel()
+				node := startNode(t, protocol, row.sections)
+				row.checkRequests(node)
+
+				checkMemory(node, row.allowedBytes(), row.run)
+			})
 		}
 
 		for _, honest := range honestClients {
-			if slices.Contains(honest.protocols, p) {
-				t.Run("honest/"+testutil.CaseName(honest.name)+"/"+p.name, func(t *testing.T) {
-					t.Parallel()
-					honest.check(t, startNode(t, p, ""))
-				})
+			if !slices.Contains(honest.protocols, protocol) {
+				continue
 			}
+			t.Run("honest/"+testutil.CaseName(honest.name)+"/"+protocol.name, func(t *testing.T) {
+				t.Parallel()
+				honest.check(t, startNode(t, protocol, ""))
+			})
 		}
 	}
 }
@@ -95,6 +100,7 @@ func (r row) allowedBytes() int {
 	return fewClients*bytesPerConn + r.extra
 }
 
+// newClient opens a connection in the row's way.
 func (r row) newClient(n *node) (client, error) {
 	if r.connect != nil {
 		return r.connect(n)
@@ -116,7 +122,7 @@ func (r row) checkRequests(n *node) {
 	checkStatus(n.t, c, cmp.Or(r.status, 200), requests[len(requests)-1])
 }
 
-// run is one client.
+// run plays one client of the row.
 func (r row) run(n *node) error {
 	if r.attack != nil {
 		return r.attack(n)
@@ -134,12 +140,13 @@ func (r row) run(n *node) error {
 	return c.stall(r.last, r.stalls)
 }
 
-// checkMemory runs many clients, and checks what they hold, and that somebody else is served meanwhile.
-func checkMemory(n *node, allowed int, runClient func(*node) error) {
-	t := n.t
-	honest, url := n.honestClient(new(tls.Config))
-	checkServed(t, honest, get(url+"/plain/"))
-	before := n.heapStats().inUse
+// checkMemory runs many clients, and checks that they hold at most the allowed bytes of the node's heap and stacks.
+// Somebody else must be served meanwhile.
+func checkMemory(node *node, allowed int, runClient func(*node) error) {
+	t := node.t
+	honest, url := node.honestClient(new(tls.Config))
+	checkServed(t, honest, newGet(url+"/plain/"))
+	before := node.heapStats().inUse
 
 	// Few clients run at a time. Otherwise, the node would refuse bodies that it accepts one after the other.
 	clients := fewClients
@@ -154,7 +161,7 @@ func checkMemory(n *node, allowed int, runClient func(*node) error) {
 		var running sync.WaitGroup
 		for range parallel {
 			running.Go(func() {
-				err := runClient(n)
+				err := runClient(node)
 				if err != nil && *inContainer {
 					refused.Add(1)
 				} else if err != nil {
@@ -165,15 +172,16 @@ func checkMemory(n *node, allowed int, runClient func(*node) error) {
 		running.Wait()
 
 		if *inContainer {
-			checkServed(t, honest, get(url+"/plain/"))
+			checkServed(t, honest, newGet(url+"/plain/"))
 		}
 	}
 
-	held := n.settledBytes() - before
-	checkServed(t, honest, get(url+"/plain/"))
+	held := node.settledBytes() - before
+	checkServed(t, honest, newGet(url+"/plain/"))
 
 	if *inContainer {
-		t.Logf("%d MiB held, %d MiB resident at most, %d clients refused", held>>20, n.peakBytes()>>20, refused.Load())
+		t.Logf("%d MiB held, %d MiB resident at most, %d clients refused",
+			held>>20, node.peakBytes()>>20, refused.Load())
 	} else {
 		t.Logf("%d KiB held for each client, of %d", held/clients>>10, allowed/clients>>10)
 	}

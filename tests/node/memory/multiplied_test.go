@@ -41,42 +41,49 @@ func cachedRoute(t *testing.T, backends int, start func(*testing.T) (addr string
 	return route
 }
 
-// A stale response is served at once, and leaves a fetch behind that no limit on requests counts.
+// A stale response is served at once, and leaves a fetch behind that no limit on requests counts. The memory of these
+// fetches must be bounded, and the same with 20 backends as with one.
 func TestRevalidationsAreBoundedForTheNode(t *testing.T) {
 	t.Parallel()
-	checkSamePeak(t, 1, 20, func(t *testing.T, backends int) int {
-		n := startLimitedNode(t, h1, cachedRoute(t, backends, startUpstream))
+	checkSamePeak(t, fewAndMany{few: 1, many: 20}, func(t *testing.T, backends int) int {
+		node := startLimitedNode(t, h1, cachedRoute(t, backends, startUpstream))
+
+		// The cache gets ten times as many responses as an address can have requests in progress.
 		urls := 10 * clientsOfAddress()
-		store := func(i int) request {
+		storable := func(i int) request {
 			return request{
 				target: fmt.Sprint("/shop/?id=", i),
 				reply:  reply{Body: 10, CacheControl: "max-age=1, stale-while-revalidate=3600"},
 			}
 		}
-		if err := n.sendAll(4, urls, store, 200); err != nil {
+		fill := load{connections: 4, requests: urls, requestAt: storable, wantStatuses: []int{200}}
+		if err := node.send(fill); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second) // now all are stale
 
 		// The backends hang from now on, so a 200 is a stale response.
 		askAgain := func(i int) request {
-			return request{target: store(i).target, fields: largeField, reply: reply{Hangs: true}}
+			return request{target: storable(i).target, fields: largeField, reply: reply{Hangs: true}}
 		}
-		return checkPeak(n, halfOfMemory(), func() error { return n.sendAll(4, urls, askAgain, 200) })
+		attack := load{connections: 4, requests: urls, requestAt: askAgain, wantStatuses: []int{200}}
+		return checkPeak(node, halfOfMemory(), func() error { return node.send(attack) })
 	})
 }
 
-// A client that leaves can send its next request, while the cache fill of its last one is still connecting.
+// A client that leaves can send its next request, while the cache fill of its last one is still connecting. The memory
+// of these fills must be bounded, and the same with 20 unreachable backends as with one.
 func TestAbandonedCacheFillsAreBoundedForTheNode(t *testing.T) {
 	t.Parallel()
-	checkSamePeak(t, 1, 20, func(t *testing.T, backends int) int {
-		n := startLimitedNode(t, h2, cachedRoute(t, backends, startUnreachableBackend))
+	checkSamePeak(t, fewAndMany{few: 1, many: 20}, func(t *testing.T, backends int) int {
+		node := startLimitedNode(t, h2, cachedRoute(t, backends, startUnreachableBackend))
 
-		return checkPeak(n, halfOfMemory(), func() error {
+		// The address abandons ten times as many requests as it can have in progress.
+		return checkPeak(node, halfOfMemory(), func() error {
 			const streams = 50
 			for first := 0; first < 10*clientsOfAddress(); first += streams {
 				// The node may refuse the address once it has used its share, but not before.
-				if err := askAndLeave(n, first, streams); err != nil && first == 0 {
+				if err := askAndLeave(node, first, streams); err != nil && first == 0 {
 					return err
 				}
 			}
@@ -86,33 +93,33 @@ func TestAbandonedCacheFillsAreBoundedForTheNode(t *testing.T) {
 }
 
 // askAndLeave asks for new URLs on one HTTP/2 connection, lets the node begin to fetch them, and resets the streams.
-func askAndLeave(n *node, firstID, streams int) error {
-	connected, err := n.connect()
+func askAndLeave(node *node, firstID, streams int) error {
+	connected, err := node.connect()
 	if err != nil {
 		return err
 	}
-	c := connected.(*http2Client)
-	defer c.conn.Close()
+	client := connected.(*http2Client)
+	defer client.conn.Close()
 
 	var opened []uint32
 	for i := range streams {
 		r := request{target: fmt.Sprint("/shop/?id=", firstID+i), fields: largeField}
-		if err := c.send(r, inResponse); err != nil {
+		if err := client.send(r, inResponse); err != nil {
 			return err
 		}
-		opened = append(opened, c.id)
+		opened = append(opened, client.id)
 	}
-	if err := ping(c.framer); err != nil { // the node has then read all requests, however busy the machine is
+	if err := ping(client.framer); err != nil { // the node has then read all requests, however busy the machine is
 		return err
 	}
 	time.Sleep(patience)
 
 	for _, id := range opened {
-		if err := c.framer.WriteRSTStream(id, http2.ErrCodeCancel); err != nil {
+		if err := client.framer.WriteRSTStream(id, http2.ErrCodeCancel); err != nil {
 			return err
 		}
 	}
-	return ping(c.framer)
+	return ping(client.framer)
 }
 
 // startUnreachableBackend returns an address that drops SYNs, as a firewall does. Linux does that while a listener's
@@ -134,14 +141,15 @@ func startUnreachableBackend(t *testing.T) string {
 	return listener.Addr().String()
 }
 
-// Each new URL leaves an answer of the authorization service in a cache.
+// Each new URL leaves an answer of the authorization service in a cache. The memory of these answers must be bounded,
+// and the same with 20 services as with one.
 func TestAuthorizationAnswersAreBoundedForTheNode(t *testing.T) {
 	if !*inContainer {
 		t.Skip("NOT RUN: enough requests to fill the cache of forward_auth (make test-memory runs it)")
 	}
 
 	t.Parallel()
-	checkSamePeak(t, 1, 20, func(t *testing.T, services int) int {
+	checkSamePeak(t, fewAndMany{few: 1, many: 20}, func(t *testing.T, services int) int {
 		var routes strings.Builder
 		for i := range services {
 			fmt.Fprintf(&routes, `
@@ -151,7 +159,7 @@ func TestAuthorizationAnswersAreBoundedForTheNode(t *testing.T) {
                    request_headers: [X-Reply], upstream_headers: [Z-Long]}
 `, i)
 		}
-		n := startLimitedNode(t, h1, routes.String())
+		node := startLimitedNode(t, h1, routes.String())
 
 		// Larger answers are not cached. Together, they are twice as large as any budget of the node.
 		const answerBytes = 3900
@@ -159,7 +167,8 @@ func TestAuthorizationAnswersAreBoundedForTheNode(t *testing.T) {
 		newURL := func(i int) request {
 			return request{target: fmt.Sprintf("/app-%d/%d", i%services, i), reply: reply{Long: answerBytes}}
 		}
-		return checkPeak(n, halfOfMemory(), func() error { return n.sendAll(8, answers, newURL, 200) })
+		attack := load{connections: 8, requests: answers, requestAt: newURL, wantStatuses: []int{200}}
+		return checkPeak(node, halfOfMemory(), func() error { return node.send(attack) })
 	})
 }
 
@@ -167,28 +176,34 @@ func TestAuthorizationAnswersAreBoundedForTheNode(t *testing.T) {
 // node. So the comparison begins with 20 routes, whose documents are larger than any budget.
 func TestOpenAPIDocumentsAreBoundedForTheNode(t *testing.T) {
 	t.Parallel()
-	checkSamePeak(t, 20, 140, func(t *testing.T, routes int) int {
-		n := startLimitedNode(t, h1, documentedRoutes(t, routes))
+	checkSamePeak(t, fewAndMany{few: 20, many: 140}, func(t *testing.T, routes int) int {
+		node := startLimitedNode(t, h1, documentedRoutes(t, routes))
 
 		// The node may keep fewer documents, but must serve each.
-		return checkPeak(n, halfOfMemory(), func() error { return n.sendAll(1, routes, documentOfRoute, 200) })
+		attack := load{connections: 1, requests: routes, requestAt: documentOfRoute, wantStatuses: []int{200}}
+		return checkPeak(node, halfOfMemory(), func() error { return node.send(attack) })
 	})
 }
 
-// A document also takes memory while it is fetched, and while it waits to be translated.
+// A document also takes memory while it is fetched, and while it waits to be translated. That must be bounded, and the
+// same for 140 routes as for 20.
 func TestOpenAPIFetchesAreBoundedForTheNode(t *testing.T) {
 	if !*inContainer {
 		t.Skip("NOT RUN: more readers than a small node allows one address (make test-memory runs it)")
 	}
 
 	t.Parallel()
-	checkSamePeak(t, 20, 140, func(t *testing.T, routes int) int {
-		n := startLimitedNode(t, h1, documentedRoutes(t, routes))
+	checkSamePeak(t, fewAndMany{few: 20, many: 140}, func(t *testing.T, routes int) int {
+		node := startLimitedNode(t, h1, documentedRoutes(t, routes))
 
 		// All readers come at once. So a fetch can time out, and the responses can exceed the address's buffered bytes.
-		return checkPeak(n, halfOfMemory(), func() error {
-			return n.sendAll(routes, routes, documentOfRoute, 200, 502, 503)
-		})
+		attack := load{
+			connections:  routes,
+			requests:     routes,
+			requestAt:    documentOfRoute,
+			wantStatuses: []int{200, 502, 503},
+		}
+		return checkPeak(node, halfOfMemory(), func() error { return node.send(attack) })
 	})
 }
 
@@ -205,6 +220,7 @@ func documentedRoutes(t *testing.T, count int) string {
 	return routes.String()
 }
 
+// documentOfRoute asks for the document of one of [documentedRoutes].
 func documentOfRoute(i int) request { return request{target: fmt.Sprint("/openapi.json?api=api-", i)} }
 
 // startDocumentServer returns the URL of an upstream whose OpenAPI document has about size bytes.

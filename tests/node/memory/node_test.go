@@ -158,6 +158,7 @@ func startNodeWithLimit(t *testing.T, p protocol, sections string, memoryLimit i
 	return n
 }
 
+// docker runs a command that must succeed, and returns its output.
 func (n *node) docker(args ...string) []byte {
 	n.t.Helper()
 	out, err := exec.Command("docker", args...).CombinedOutput()
@@ -216,6 +217,7 @@ type heapStats struct {
 	allocated int // since the start of the process
 }
 
+// heapStats collects the node's garbage, and measures the rest.
 func (n *node) heapStats() heapStats {
 	n.t.Helper()
 	n.heapProfile(1) // it takes two collections to empty a sync.Pool
@@ -281,6 +283,7 @@ func (n *node) cpuTime() time.Duration {
 	return time.Duration(userTicks+systemTicks) * tick
 }
 
+// readProc returns a file in the /proc directory of the node's process.
 func (n *node) readProc(file string) []byte {
 	n.t.Helper()
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", n.pid, file))
@@ -290,6 +293,7 @@ func (n *node) readProc(file string) []byte {
 	return text
 }
 
+// numberAfter returns the first number that follows a label in a text.
 func (n *node) numberAfter(label string, text []byte) int {
 	n.t.Helper()
 	match := regexp.MustCompile(label + `\s*(\d+)`).FindSubmatch(text)

@@ -45,12 +45,12 @@ func halfOfMemory() int { return memoryLimit() / 2 }
 //
 // The kernel records the peak. To read the heap instead, a test would have to collect the garbage first, which also
 // shrinks the stacks.
-func checkPeak(n *node, allowed int, attack func() error) int {
-	t := n.t
+func checkPeak(node *node, allowed int, attack func() error) int {
+	t := node.t
 	t.Helper()
-	honest, url := n.honestClient(new(tls.Config))
-	checkServed(t, honest, get(url+"/plain/"))
-	before := n.peakBytes()
+	honest, url := node.honestClient(new(tls.Config))
+	checkServed(t, honest, newGet(url+"/plain/"))
+	before := node.peakBytes()
 
 	done := make(chan struct{})
 	go func() {
@@ -67,11 +67,11 @@ func checkPeak(n *node, allowed int, attack func() error) int {
 			isRunning = false
 		case <-time.After(100 * time.Millisecond):
 		}
-		checkServed(t, honest, get(url+"/plain/"))
+		checkServed(t, honest, newGet(url+"/plain/"))
 	}
 
-	peak := n.peakBytes()
-	n.saveProfile()
+	peak := node.peakBytes()
+	node.saveProfile()
 	t.Logf("the peak has grown from %d to %d MiB", before>>20, peak>>20)
 	if peak-before > allowed {
 		t.Errorf("the attack has added %d MiB to the peak, want at most %d MiB", (peak-before)>>20, allowed>>20)
@@ -84,8 +84,9 @@ func checkPeak(n *node, allowed int, attack func() error) int {
 //
 // The peaks of two equal runs differ by their garbage, which depends on when the collections ran. The margin is an
 // eighth of the memory limit. That is the size of one budget, so not even one more copy of a budget fits into it.
-func checkSamePeak(t *testing.T, few, many int, scenario func(t *testing.T, count int) (peak int)) {
+func checkSamePeak(t *testing.T, sizes fewAndMany, scenario func(t *testing.T, count int) (peak int)) {
 	t.Helper()
+	few, many := sizes.few, sizes.many
 	peaks := map[int]int{}
 	for _, count := range []int{few, many} {
 		t.Run(fmt.Sprint(count), func(t *testing.T) { peaks[count] = scenario(t, count) })
@@ -98,11 +99,22 @@ func checkSamePeak(t *testing.T, few, many int, scenario func(t *testing.T, coun
 	}
 }
 
-// sendAll sends the requests 0 to total-1 from the hostile address, over several connections at the same time. Each
-// response must have one of the wanted statuses. A connection stops at its first error. The earliest one is returned.
-func (n *node) sendAll(connections, total int, requestAt func(i int) request, want ...int) error {
+// load is a series of requests from the hostile address.
+type load struct {
+	connections int // which share the requests, and work at the same time
+	requests    int
+	requestAt   func(i int) request // for 0 to requests-1
+
+	wantStatuses []int // each response must have one of these
+}
+
+// always is the requestAt of a load whose requests are all the same.
+func always(r request) func(int) request { return func(int) request { return r } }
+
+// send sends a load, and checks its responses. A connection stops at its first error. The earliest one is returned.
+func (n *node) send(l load) error {
 	// Connect first, so that the requests arrive together.
-	clients := make([]client, connections)
+	clients := make([]client, l.connections)
 	for i := range clients {
 		var err error
 		clients[i], err = n.connect()
@@ -111,12 +123,12 @@ func (n *node) sendAll(connections, total int, requestAt func(i int) request, wa
 		}
 	}
 
-	failures := make(chan error, connections)
+	failures := make(chan error, l.connections)
 	var running sync.WaitGroup
-	for first, c := range clients {
+	for first, client := range clients {
 		running.Go(func() {
-			for i := first; i < total; i += connections {
-				if err := expectStatus(c, requestAt(i), want); err != nil {
+			for i := first; i < l.requests; i += l.connections {
+				if err := expectStatus(client, l.requestAt(i), l.wantStatuses); err != nil {
 					failures <- fmt.Errorf("request %d: %w", i, err)
 					return
 				}
@@ -128,11 +140,7 @@ func (n *node) sendAll(connections, total int, requestAt func(i int) request, wa
 	return <-failures
 }
 
-// sendAtOnce sends a request on each of many connections, see [node.sendAll].
-func (n *node) sendAtOnce(connections int, r request, want ...int) error {
-	return n.sendAll(connections, connections, func(int) request { return r }, want...)
-}
-
+// expectStatus sends a request, and returns an error unless the response has one of the wanted statuses.
 func expectStatus(c client, r request, want []int) error {
 	r.timeout = 6 * testutil.Timeout // the last response of a crowd waits for the node's work on all the others
 	status, err := c.exchange(r)
@@ -144,3 +152,6 @@ func expectStatus(c client, r request, want []int) error {
 	}
 	return nil
 }
+
+// fewAndMany are two numbers of backends, routes or services.
+type fewAndMany struct{ few, many int }

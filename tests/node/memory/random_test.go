@@ -16,32 +16,39 @@ var (
 	firstSeed = flag.Int("first-seed", 1, "the seed of the first one")
 )
 
-// A table has only what its author has thought of.
+// The table of rows has only what its author has thought of. Here, each seed draws a protocol, earlier requests, and a
+// last request in which all clients of an address stall. Without -seeds, which `make test-memory` sets, nothing runs.
 func TestRandomHistories(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
 			t.Parallel()
 			random := rand.New(rand.NewPCG(uint64(seed), 0))
-			p := oneOf(random, allProtocols...)
+			protocol := oneOf(random, allProtocols...)
 			stalled := randomRow(random)
-			t.Logf("%s: %s", p.name, stalled.name)
+			t.Logf("%s: %s", protocol.name, stalled.name)
 
-			checkWithStreams(startNode(t, p, ""), oneOf(random, 0, 230, 450), stalled)
+			node := startNode(t, protocol, "")
+			eventStreams := oneOf(random, 0, 230, 450) // none, half, or almost all that an address may have
+			checkWithStreams(node, eventStreams, stalled)
 		})
 	}
 }
 
-// These clients combine the largest of everything that needs no budget.
-func TestFullBuffers(t *testing.T) {
+// These clients combine the largest of everything that needs no budget. Each completes one such request, and stalls in
+// the body of another. Even with all its event streams in addition, the address must hold at most 60 % of the memory.
+func TestAddressWithFullBuffersStaysWithinItsShare(t *testing.T) {
 	if !*inContainer {
 		t.Skip("NOT RUN: an address that uses all its connections (make test-memory runs it)")
 	}
 
-	for _, p := range []protocol{h1TLS, h2TLS} {
+	const eventStreams = 455 // about as many as an address may have
+	for _, protocol := range []protocol{h1TLS, h2TLS} {
 		for _, cookies := range []int{190, 390} { // only the second number counts as buffered bytes
-			t.Run(fmt.Sprint(cookies, "-cookies/", p.name), func(t *testing.T) {
+			t.Run(fmt.Sprint(cookies, "-cookies/", protocol.name), func(t *testing.T) {
 				t.Parallel()
-				checkWithStreams(startNode(t, p, ""), 455, row{
+				node := startNode(t, protocol, "")
+
+				checkWithStreams(node, eventStreams, row{
 					history: []request{{
 						method: "PUT",
 						target: "/plain/",
@@ -63,8 +70,8 @@ func TestFullBuffers(t *testing.T) {
 	}
 }
 
-// checkWithStreams lets the first clients of a row stall in an event stream. Those do not count as connections, so an
-// address can have them in addition.
+// checkWithStreams is [checkMemory] for a row whose first clients stall in an event stream. Those do not count as
+// connections, so an address can have them in addition. All together may hold withEventStreams bytes.
 func checkWithStreams(n *node, streams int, stalled row) {
 	streaming := stalled
 	streaming.last.reply.Events = true
@@ -81,6 +88,7 @@ func checkWithStreams(n *node, streams int, stalled row) {
 
 func oneOf[T any](random *rand.Rand, choices ...T) T { return choices[random.IntN(len(choices))] }
 
+// randomRow draws up to eleven complete requests, a last one, and the stage at which it stalls.
 func randomRow(random *rand.Rand) row {
 	r := row{last: randomRequest(random), stalls: oneOf(random, inHeader, inBody, inResponse, inResponse, withFullTCP)}
 	for range random.IntN(12) {
@@ -97,6 +105,7 @@ func randomRow(random *rand.Rand) row {
 	return r
 }
 
+// randomRequest draws a request for any route, and its response. The sizes are near the node's limits.
 func randomRequest(random *rand.Rand) request {
 	route := oneOf(random, "/nowhere/", "/plain/", "/h2c/", "/retry/", "/buffer/", "/compress/", "/cache/",
 		"/cache-form/", "/auth/", "/etag/", "/echo/", "/form/")

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/net/http2"
 )
 
+// rows returns all ways to misbehave that TestOneAddressHoldsLittleMemory tries.
 func rows() []row {
 	return slices.Concat(reuseRows(), budgetRows(), responseHeaderRows(), connectionRows())
 }
@@ -112,8 +113,11 @@ func reuseRows() []row {
 		{
 			name:      "moving early hint",
 			protocols: []protocol{h1},
-			last:      request{target: "/plain/", reply: reply{Short: 50, Long: longField, In: inEarlyHints, Hangs: true}},
-			stalls:    inResponse,
+			last: request{
+				target: "/plain/",
+				reply:  reply{Short: 50, Long: longField, In: inEarlyHints, Hangs: true},
+			},
+			stalls: inResponse,
 		},
 		onAdminPort("moving header", func(i int) request { return request{target: "/cluster", fields: fieldAt(i)} }),
 		onAdminPort("moving cookie", func(i int) request {
@@ -169,6 +173,7 @@ func sendLinesWithoutBody(n *node) error {
 	return nil
 }
 
+// post returns a POST request that asks the upstream for the reply r.
 func post(target, contentType, body string, r reply) request {
 	return request{
 		method: "POST",
@@ -211,14 +216,16 @@ func budgetRows() []row {
 		unread("upload with buffer_requests", upload("/buffer/")),
 		unread("upload that a middleware returns", upload("/echo/")),
 		unread("response that a middleware has read", request{target: "/etag/", reply: download}),
-		unread("response that a middleware waits for", request{target: "/etag/", reply: reply{Body: 900_000, Hangs: true}}),
+		unread("response that a middleware waits for",
+			request{target: "/etag/", reply: reply{Body: 900_000, Hangs: true}}),
 		{
 			name:   "long path behind a middleware",
 			last:   request{target: "/etag/" + strings.Repeat("!", 15_000), reply: reply{Hangs: true}},
 			stalls: inResponse,
 		},
 		parsed("many parameters", request{target: "/form/?" + strings.Repeat("a&", 7500)}),
-		parsed("many fields", post("/form/?"+strings.Repeat("a&", 1000), urlEncoded, strings.Repeat("a&", 4000), reply{})),
+		parsed("many fields",
+			post("/form/?"+strings.Repeat("a&", 1000), urlEncoded, strings.Repeat("a&", 4000), reply{})),
 		parsed("many parts", multipartForm("/form/", 990, 0, reply{})),
 		parsed("many lines in a part", multipartForm("/form/", 1, 9000, reply{})),
 	}
@@ -229,7 +236,10 @@ func responseHeaderRows() []row {
 	huge := request{target: "/plain/", reply: reply{Long: 250_000, Body: 1}}
 
 	// The response breaks off, so this row cannot check its request first.
-	hugeTrailer := row{last: request{target: "/h2c/", reply: reply{Long: 250_000, In: inTrailers, Body: 40_000}}, stalls: inResponse}
+	hugeTrailer := row{
+		last:   request{target: "/h2c/", reply: reply{Long: 250_000, In: inTrailers, Body: 40_000}},
+		stalls: inResponse,
+	}
 
 	return []row{
 		{
@@ -312,6 +322,7 @@ func connectionRows() []row {
 	}
 }
 
+// sendTo sends data on a new connection, which stays open.
 func sendTo(n *node, addr string, data []byte) error {
 	conn, err := n.dial(addr)
 	if err == nil {

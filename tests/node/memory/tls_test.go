@@ -45,6 +45,7 @@ func vector(lengthBytes int, parts ...[]byte) []byte {
 	return append(length[3-lengthBytes:], content...)
 }
 
+// extension returns a TLS extension with its type and length.
 func extension(kind byte, parts ...[]byte) []byte {
 	return append([]byte{0, kind}, vector(2, parts...)...)
 }
@@ -143,6 +144,7 @@ var (
 	})
 )
 
+// certificateTemplate returns a template for a certificate authority of realistic size.
 func certificateTemplate(name string) *x509.Certificate {
 	return &x509.Certificate{
 		Subject:               pkix.Name{CommonName: name},
@@ -155,11 +157,13 @@ func certificateTemplate(name string) *x509.Certificate {
 	}
 }
 
+// sign returns a certificate for key that ca has issued.
 func sign(template *x509.Certificate, key crypto.Signer, ca *x509.Certificate, caKey crypto.Signer) *x509.Certificate {
 	der := testutil.Must(x509.CreateCertificate(rand.Reader, template, ca, key.Public(), caKey))
 	return testutil.Must(x509.ParseCertificate(der))
 }
 
+// writeRoot writes the certificate of [root] to a directory.
 func writeRoot(t *testing.T, dir string) (file string) {
 	t.Helper()
 	file = filepath.Join(dir, "root.crt")

@@ -56,27 +56,35 @@ func TestForgedTokensTakeLittleMemory(t *testing.T) {
 		t.Run(testutil.CaseName(test.name), func(t *testing.T) {
 			t.Parallel()
 			jwksURL, isFetching := startHangingJWKS(t)
-			n := startLimitedNode(t, h1, fmt.Sprintf(`
+			node := startLimitedNode(t, h1, fmt.Sprintf(`
   - {path: "/private/*", upstream: "http://$UPSTREAM", auth_required: true}
 jwt: {issuer: idp, audience: [], secret: %q, jwks_url: %q, jwks_allow_http: true}
 `, harness.Secret, jwksURL))
 			testutil.Eventually(t, "the node is fetching the JWKS", isFetching) // it pauses after a timeout
 
-			// The token is invalid, its address is locked out, or its key is unavailable.
+			// Each connection that one address may have sends the forged token at once.
 			forged := request{
 				target: "/private/",
 				fields: []string{"authorization", "Bearer " + forgeToken(test.header, test.claims)},
 			}
-			checkPeak(n, allowed, func() error { return n.sendAtOnce(clientsOfAddress(), forged, 401, 429, 503) })
+			attack := load{
+				connections:  clientsOfAddress(),
+				requests:     clientsOfAddress(),
+				requestAt:    always(forged),
+				wantStatuses: []int{401, 429, 503}, // an invalid token, a lockout, or no key
+			}
+			checkPeak(node, allowed, func() error { return node.send(attack) })
 
-			honest, url := n.honestClient(new(tls.Config))
-			req := get(url + "/private/")
+			// A valid token that is large and nested still works.
+			honest, url := node.honestClient(new(tls.Config))
+			req := newGet(url + "/private/")
 			req.Header.Set("Authorization", "Bearer "+largeRealToken(t))
 			checkServed(t, honest, req)
 		})
 	}
 }
 
+// forgeToken returns a JWT whose signature is zeros.
 func forgeToken(header, claims string) string {
 	encode := base64.RawURLEncoding.EncodeToString
 	return encode([]byte(header)) + "." + encode([]byte(claims)) + "." + encode(make([]byte, 32))

@@ -56,6 +56,7 @@ func startUpstream(t *testing.T) string {
 	return server.Listener.Addr().String()
 }
 
+// respond sends the [reply] that a request asks for.
 func respond(w http.ResponseWriter, r *http.Request) {
 	var want reply
 	_ = json.Unmarshal([]byte(r.Header.Get("X-Reply")), &want) // without the header, the response is empty
