@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,173 +15,118 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
-// service simulates an upstream behind a concurrency limit with a queue.
-type service struct {
-	t     *testing.T
-	nodes []*Set
-	limit *limiter.Limit
-
-	mu         sync.Mutex
-	all        sync.WaitGroup
-	inProgress int
-	most       int
-	started    []int // numbers of the requests, in the order in which they have started
-	rejected   []error
-}
-
-func newService(t *testing.T, permits int, maxWait time.Duration, nodes ...*Set) *service {
-	limit := parallel("gpu", permits)
-	limit.Wait = maxWait
-	return &service{t: t, nodes: nodes, limit: limit}
-}
-
-// send starts a request that waits for a permit and holds it for a given time.
-func (s *service) send(ctx context.Context, number int, took time.Duration) {
-	s.all.Go(func() {
-		d := acquire(ctx, s.nodes[number%len(s.nodes)], limiter.Bucket{Limit: s.limit, Key: "ann"})
-		if !d.Allowed {
-			s.note(func() { s.rejected = append(s.rejected, errors.New("full")) })
-			return
-		}
-		defer d.release()
-		if d.Waiter != nil {
-			if err := d.Waiter.Wait(ctx); err != nil {
-				s.note(func() { s.rejected = append(s.rejected, err) })
-				return
-			}
-		}
-		s.note(func() {
-			s.inProgress++
-			s.most = max(s.most, s.inProgress)
-			s.started = append(s.started, number)
-		})
-		time.Sleep(took)
-		s.note(func() { s.inProgress-- })
-	})
-}
-
-func (s *service) note(change func()) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	change()
-}
-
-// sendMany sends requests of 100 ms, one each millisecond, and returns how long it takes until all have ended.
-func (s *service) sendMany(ctx context.Context, n int) time.Duration {
-	start := time.Now()
-	for i := range n {
-		s.send(ctx, i, 100*time.Millisecond)
-		wait(time.Millisecond)
-	}
-	s.all.Wait()
-	return time.Since(start)
-}
-
 // Requests start in order of arrival, no permit is idle, and the limit is never exceeded.
-func TestQueue(t *testing.T) {
+func TestQueueUsesAllPermitsInOrderOfArrival(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		atLeast time.Duration // for all requests together
-		atMost  time.Duration
-		nodes   func(t *testing.T) []*Set
-	}
-	f := func(name string, tc testCase) {
+	f := func(name string, startNodes func(t *testing.T) []*Set) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				s := newService(t, 4, time.Minute, tc.nodes(t)...)
-				took := s.sendMany(t.Context(), 100)
-				if s.most != 4 || len(s.started) != 100 || took < tc.atLeast || took > tc.atMost {
-					t.Errorf("%d requests in %s, at most %d at once, %d rejected; want 100 in %s to %s, 4, 0",
-						len(s.started), took, s.most, len(s.rejected), tc.atLeast, tc.atMost)
+				service := newService(t, limiter.Limit{Capacity: 4, Wait: time.Minute}, startNodes(t)...)
+
+				took := service.serveRequestsOf100ms(100)
+
+				service.expectStarted(100)
+				service.expectMostAtOnce(4)
+				if want := 100 / 4 * 100 * time.Millisecond; took < want || took > want+10*time.Millisecond {
+					t.Errorf("the requests took %s, want %s or up to 10 ms more", took, want)
 				}
-				if !slices.IsSorted(s.started) {
-					t.Errorf("the requests have started in the order %v", s.started)
+				if !slices.IsSorted(service.started) {
+					t.Errorf("the requests have started in the order %v", service.started)
 				}
 			})
 		})
 	}
 
-	f("three nodes", testCase{
-		atLeast: 2500 * time.Millisecond,
-		atMost:  2510 * time.Millisecond,
-		nodes:   func(t *testing.T) []*Set { return threeNodes(t, fakeredis.New(t)) },
-	})
-	f("one node without Redis", testCase{
-		atLeast: 2500 * time.Millisecond,
-		atMost:  2510 * time.Millisecond,
-		nodes:   func(t *testing.T) []*Set { return []*Set{newTest(t, nil)} },
-	})
+	f("three nodes", func(t *testing.T) []*Set { return startThreeNodes(t, fakeredis.New(t)) })
+	f("one node without Redis", func(t *testing.T) []*Set { return []*Set{startNodeWith(t, limiter.Options{})} })
 }
 
 // If the Redis user may not subscribe or messages are lost, permits are still handed over once a second.
-func TestQueueWithoutMessages(t *testing.T) {
+func TestQueueMovesWithoutMessages(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		r.Replies(func(b []byte) ([]byte, bool) { return b, !bytes.Contains(b, []byte("message")) })
-		s := newService(t, 4, time.Minute, threeNodes(t, r)...)
-		if took := s.sendMany(t.Context(), 40); s.most > 4 || len(s.started) != 40 || took > 12*time.Second {
-			t.Errorf("%d requests in %s, at most %d at once; want 40 within 12 s, 4", len(s.started), took, s.most)
+		redis := fakeredis.New(t)
+		redis.Replies(func(reply []byte) (transmitted []byte, open bool) {
+			return reply, !bytes.Contains(reply, []byte("message")) // each message breaks the subscription
+		})
+		service := newService(t, limiter.Limit{Capacity: 4, Wait: time.Minute}, startThreeNodes(t, redis)...)
+
+		took := service.serveRequestsOf100ms(40)
+
+		service.expectStarted(40)
+		if service.mostAtOnce > 4 {
+			t.Errorf("%d requests were in progress at once, want at most 4", service.mostAtOnce)
+		}
+		if took > 12*time.Second { // ten rounds of 4 requests, each of which lasts for up to 1.1 s
+			t.Errorf("the requests took %s, want at most 12s", took)
 		}
 	})
 }
 
-// Requests that are canceled or time out give up their position in the queue.
-func TestLeavingTheQueue(t *testing.T) {
+func TestCanceledAndTimedOutRequestsLeaveTheQueue(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := newService(t, 1, 5*time.Second, threeNodes(t, fakeredis.New(t))...)
-		s.send(t.Context(), 0, 2*time.Second)
+		nodes := startThreeNodes(t, fakeredis.New(t))
+		service := newService(t, limiter.Limit{Capacity: 1, Wait: 5 * time.Second}, nodes...)
+		service.send(0, 2*time.Second)
 		synctest.Wait()
-		leaving, leave := context.WithCancel(t.Context())
+
+		// Behind request 0 are 30 whose clients will leave, then request 31, and then 32.
+		leavingCtx, leave := context.WithCancel(t.Context())
 		for i := range 30 {
-			s.send(leaving, i, time.Hour)
+			service.sendWithContext(leavingCtx, i, time.Hour)
 		}
 		wait(time.Millisecond)
-		s.send(t.Context(), 31, 10*time.Second)
+		service.send(31, 10*time.Second)
 		wait(time.Millisecond)
-		s.send(t.Context(), 32, time.Second)
+		service.send(32, time.Second)
 		synctest.Wait()
+
 		leave()
 		start := time.Now()
-		s.all.Wait()
-		if !slices.Equal(s.started, []int{0, 31}) ||
-			!errors.Is(s.rejected[len(s.rejected)-1], limiter.ErrTooLong) ||
-			time.Since(start) > 12100*time.Millisecond {
-			t.Errorf("requests %v have started within %s, the last error is %v; "+
-				"want 0 and 31 in 12 s, and that the other one has waited too long",
-				s.started, time.Since(start), s.rejected[len(s.rejected)-1])
+		service.requests.Wait()
+
+		// Request 31 follows 0 at once, and keeps the permit for longer than 32 may wait.
+		if want := []int{0, 31}; !slices.Equal(service.started, want) {
+			t.Errorf("the requests %v have started, want %v", service.started, want)
+		}
+		if took := time.Since(start); took > 12100*time.Millisecond {
+			t.Errorf("they took %s, want 2 s + 10 s", took)
+		}
+		if err := service.rejected[len(service.rejected)-1]; !errors.Is(err, limiter.ErrTooLong) {
+			t.Errorf("the last request got %v, want %v", err, limiter.ErrTooLong)
 		}
 	})
 }
 
 // Permits granted to the queued requests of a killed node soon go to other requests.
-func TestQueueOfKilledNode(t *testing.T) {
+func TestQueuedRequestsOfKilledNodeExpire(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		killed := newKilled(t, r) // tells Redis nothing after the first call
-		s := newService(t, 2, time.Minute, newTest(t, use(r)))
-		s.send(t.Context(), 0, time.Second)
-		s.send(t.Context(), 1, time.Second)
+		redis := fakeredis.New(t)
+		killed := startKilledNode(t, redis)
+		service := newService(t, limiter.Limit{Capacity: 2, Wait: time.Minute}, startNode(t, redis))
+		service.send(0, time.Second)
+		service.send(1, time.Second)
 		synctest.Wait()
+
+		// A request of the live node is behind 50 of the killed one. It does not wait for each of them to expire.
 		for range 50 {
-			acquire(t.Context(), killed, limiter.Bucket{Limit: s.limit, Key: "ann"})
+			acquire(t.Context(), killed, service.bucket)
 		}
 		start := time.Now()
-		s.send(t.Context(), 2, time.Second)
-		s.all.Wait()
+		service.send(2, time.Second)
+		service.requests.Wait()
 		if took := time.Since(start); took > 6*time.Second {
-			t.Errorf("the last request has ended after %s, want at most 5 s of waiting", took)
+			t.Errorf("the last request has ended after %s, want at most 5 s of waiting and its own second", took)
 		}
-		wait(15 * time.Second)
-		r.SetTime(r.Now())
-		r.FastForward(15 * time.Second)
 
+		// In the end, nothing of the queue stays in Redis.
+		wait(permitTTL)
+		redis.SetTime(redis.Now())
+		redis.FastForward(permitTTL) // expires keys
 		isProbe := func(key string) bool { return strings.HasPrefix(key, "rate:test:probes") }
-		keys := slices.DeleteFunc(r.Keys(), isProbe)
-		if len(keys) > 0 {
+		if keys := slices.DeleteFunc(redis.Keys(), isProbe); len(keys) > 0 {
 			t.Errorf("Redis still has %v", keys)
 		}
 	})
@@ -192,53 +136,45 @@ func TestQueueOfKilledNode(t *testing.T) {
 func TestPermitsOfKilledNodeDoNotStopTheQueue(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		killed := newKilled(t, r)
-		s := newService(t, 1, time.Minute, newTest(t, use(r)), newTest(t, use(r)))
-		acquire(t.Context(), killed, limiter.Bucket{Limit: s.limit, Key: "ann"})
+		redis := fakeredis.New(t)
+		killed := startKilledNode(t, redis)
+		liveNodes := []*Set{startNode(t, redis), startNode(t, redis)}
+		service := newService(t, limiter.Limit{Capacity: 1, Wait: time.Minute}, liveNodes...)
+		acquire(t.Context(), killed, service.bucket)
+
 		start := time.Now()
-		s.send(t.Context(), 0, 20*time.Second)
-		s.send(t.Context(), 1, 20*time.Second)
-		s.all.Wait()
-		if took := time.Since(start); took > 45*time.Second || s.most != 1 || len(s.started) != 2 {
-			t.Errorf("%d requests in %s, %d at once; want 2 within 45 s, one after the other",
-				len(s.started), took, s.most)
+		service.send(0, 20*time.Second)
+		service.send(1, 20*time.Second)
+		service.requests.Wait()
+
+		service.expectStarted(2)
+		service.expectMostAtOnce(1)
+		if took := time.Since(start); took > 45*time.Second {
+			t.Errorf("the requests took %s, want twice 20 s, and at most 5 s until the lost permit is free", took)
 		}
 	})
 }
 
-// comeAndLeave sends a request every 10 ms for a given time. Each client disconnects after 105 ms.
-func (s *service) comeAndLeave(d time.Duration) {
-	for range d / (10 * time.Millisecond) {
-		ctx, leave := context.WithCancel(s.t.Context())
-		time.AfterFunc(105*time.Millisecond, leave)
-		s.send(ctx, 0, time.Second)
-		wait(10 * time.Millisecond)
-	}
-}
-
-// The head of a queue can change after every Redis call. That must not starve the renewal of the node's permits.
+// The head of a queue can change after every Redis call. That must not starve the renewal of the node's other permits.
 func TestChangingQueueDoesNotStopRenewals(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		l := newTest(t, use(r))
-		changing := newService(t, 1, time.Minute, l)
-		other := newService(t, 1, time.Minute, l)
-		other.limit.ID = "other"
-		changing.send(t.Context(), 0, 10*time.Second)
-		other.send(t.Context(), 0, 10*time.Second)
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		busy := newService(t, limiter.Limit{ID: "busy", Capacity: 1, Wait: time.Minute}, node)
+		quiet := newService(t, limiter.Limit{ID: "quiet", Capacity: 1, Wait: time.Minute}, node)
+		busy.send(0, 10*time.Second)
+		quiet.send(0, 10*time.Second)
 		synctest.Wait()
-		r.Replies(func(b []byte) ([]byte, bool) {
-			time.Sleep(20 * time.Millisecond)
-			return b, true
-		})
-		changing.comeAndLeave(queueTTL + 2*queueRenewal)
-		other.send(t.Context(), 1, time.Second)
-		changing.all.Wait()
-		other.all.Wait()
-		if other.most != 1 {
-			t.Errorf("%d requests at once in another limit, want 1", other.most)
-		}
+
+		// One queue changes faster than Redis replies, for longer than a permit lasts without a renewal.
+		redis.Replies(delayBy(20 * time.Millisecond))
+		busy.sendImpatientClients(queueTTL + 2*queueRenewal)
+
+		// The permit of the other limit is still taken, so a second request must wait.
+		quiet.send(1, time.Second)
+		busy.requests.Wait()
+		quiet.requests.Wait()
+		quiet.expectMostAtOnce(1)
 	})
 }
 
@@ -246,40 +182,51 @@ func TestChangingQueueDoesNotStopRenewals(t *testing.T) {
 // the node has a lot of unsynced usage.
 func TestPermitsAreRenewedBeforeAnOutageEnds(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		l := newTest(t, func(o *limiter.Options) {
-			use(r)(o)
-			o.Rand = func() float64 { return 0 } // the shortest backoff
+		redis := fakeredis.New(t)
+		node := startNodeWith(t, limiter.Options{
+			Redis: redis.Connect(""),
+			Rand:  func() float64 { return 0 }, // the shortest pauses between probes
 		})
-		s := newService(t, 1, time.Minute, l)
-		s.send(t.Context(), 0, 20*time.Second)
+		service := newService(t, limiter.Limit{Capacity: 1, Wait: time.Minute}, node)
+		service.send(0, 20*time.Second)
 		synctest.Wait()
-		r.Requests(fakeredis.Lose)
-		s.comeAndLeave(queueTTL)
+
+		// During the outage, a rate admits so many users that it takes several batches to charge them.
+		redis.Requests(fakeredis.Lose)
+		service.sendImpatientClients(queueTTL)
 		rate := &limiter.Limit{ID: "r", Scope: limiter.ScopeUser, Rate: 1, Capacity: 100, Period: time.Second}
-		for i := range 320 {
-			l.limiter.Check(t.Context(), []limiter.Bucket{{Limit: rate, Key: strconv.Itoa(i)}}, nil)
+		for user := range 320 {
+			node.limiter.Check(t.Context(), []limiter.Bucket{{Key: strconv.Itoa(user), Limit: rate}}, nil)
 		}
-		r.Requests(nil)
-		s.comeAndLeave(time.Second)
-		s.all.Wait()
-		if s.most != 1 || l.limiter.Mode() != limiter.ModeRedis {
-			t.Errorf("%d requests at once and mode %s, want 1 and Redis", s.most, l.limiter.Mode())
+
+		// Requests keep arriving while the node returns to Redis.
+		redis.Requests(nil)
+		service.sendImpatientClients(time.Second)
+		service.requests.Wait()
+
+		service.expectMostAtOnce(1)
+		if got := node.limiter.Mode(); got != limiter.ModeRedis {
+			t.Errorf("the mode is %s, want redis", got)
 		}
 	})
 }
 
 // Queued requests are served during and after an outage, even if Redis has lost its data.
-func TestQueueDuringOutage(t *testing.T) {
+func TestQueueMovesDuringOutage(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		s := newService(t, 3, time.Minute, threeNodes(t, r)...)
-		time.AfterFunc(time.Second, r.Kill)
-		time.AfterFunc(3*time.Second, r.Start)
-		if took := s.sendMany(t.Context(), 240); s.most > 5 || len(s.started) != 240 || took > 12*time.Second {
-			t.Errorf("%d requests in %s, at most %d at once; want 240 within 12 s, 5: "+
-				"one node has all permits, and the others have their share",
-				len(s.started), took, s.most)
+		redis := fakeredis.New(t)
+		service := newService(t, limiter.Limit{Capacity: 3, Wait: time.Minute}, startThreeNodes(t, redis)...)
+		time.AfterFunc(time.Second, redis.Kill)
+		time.AfterFunc(3*time.Second, redis.Start)
+
+		took := service.serveRequestsOf100ms(240)
+
+		service.expectStarted(240)
+		if took > 12*time.Second { // without a fault, 240 / 3 × 100 ms = 8 s
+			t.Errorf("the requests took %s, want at most 12s", took)
+		}
+		if service.mostAtOnce > 5 { // one node can have all 3 permits when the two others begin to use their share of 1
+			t.Errorf("%d requests were in progress at once, want at most 5", service.mostAtOnce)
 		}
 	})
 }
@@ -288,133 +235,148 @@ func TestQueueDuringOutage(t *testing.T) {
 // reaches the head of the queue, Redis must not shorten the lifetime of the request's permit.
 func TestQueueKnowsWhatHasStarted(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		s := newService(t, 2, time.Minute, newTest(t, use(r)))
-		s.send(t.Context(), 0, 10500*time.Millisecond) // ends just after a renewal
-		s.send(t.Context(), 1, 3*time.Second)
+		redis := fakeredis.New(t)
+		service := newService(t, limiter.Limit{Capacity: 2, Wait: time.Minute}, startNode(t, redis))
+		service.send(0, 10500*time.Millisecond) // ends just after a renewal
+		service.send(1, 3*time.Second)
 		wait(time.Millisecond)
-		s.send(t.Context(), 2, 20*time.Second)
+		service.send(2, 20*time.Second) // is queued in Redis
 		wait(time.Second)
-		r.Requests(fakeredis.Lose)
+
+		// Request 1 ends during the outage, and the node gives its permit to request 2.
+		redis.Requests(fakeredis.Lose)
 		wait(4 * time.Second)
-		r.Requests(nil)
+		redis.Requests(nil)
 		wait(time.Second)
-		for i := range 3 {
-			s.send(t.Context(), 3+i, 10*time.Second)
+
+		// These would get the permit of request 2 if it expired too early.
+		for _, number := range []int{3, 4, 5} {
+			service.send(number, 10*time.Second)
 		}
-		s.all.Wait()
-		if s.most != 2 || len(s.started) != 6 {
-			t.Errorf("%d requests have started, at most %d at once; want 6, 2", len(s.started), s.most)
-		}
+		service.requests.Wait()
+
+		service.expectStarted(6)
+		service.expectMostAtOnce(2)
 	})
 }
 
 // Nodes with Redis reserve the share of a node without it, including when they start queued requests.
-func TestQueueBesideNodeWithoutRedis(t *testing.T) {
+func TestQueueLeavesItsShareToANodeWithoutRedis(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		l := newTest(t, func(o *limiter.Options) {
-			use(r)(o)
-			o.Size = func() int { return 3 }
-			o.MembersWithoutRedis = func() int { return 1 }
+		node := startNodeWith(t, limiter.Options{
+			Redis:               fakeredis.New(t).Connect(""),
+			Size:                func() int { return 3 },
+			MembersWithoutRedis: func() int { return 1 },
 		})
 		wait(2 * time.Second) // until it knows the others
-		s := newService(t, 6, time.Minute, l)
-		s.sendMany(t.Context(), 40)
-		if s.most != 4 || len(s.started) != 40 {
-			t.Errorf("%d requests have started, at most %d at once; want 40, and 4 of 6 permits",
-				len(s.started), s.most)
-		}
+		service := newService(t, limiter.Limit{Capacity: 6, Wait: time.Minute}, node)
+
+		service.serveRequestsOf100ms(40)
+
+		service.expectStarted(40)
+		service.expectMostAtOnce(4) // two thirds of 6
 	})
 }
 
-// A reload also applies to requests that are already queued.
-func TestQueueAfterReload(t *testing.T) {
+func TestReloadAppliesToQueuedRequests(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		change     func(*limiter.Limit)
+	tests := []struct {
+		name       string
+		newLimit   limiter.Limit
 		wantAtOnce int
-		wantWithin time.Duration
+		wantWithin time.Duration // for nearly 60 requests of 100 ms
+	}{
+		{
+			name:       "fewer permits",
+			newLimit:   limiter.Limit{Capacity: 1, Wait: time.Minute},
+			wantAtOnce: 1,
+			wantWithin: 7 * time.Second,
+		},
+		{
+			name:       "no more queue",
+			newLimit:   limiter.Limit{Capacity: 4},
+			wantAtOnce: 4,
+			wantWithin: 2 * time.Second,
+		},
 	}
-	f := func(name string, tc testCase) {
-		t.Run(name, func(t *testing.T) {
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				s := newService(t, 4, time.Minute, threeNodes(t, fakeredis.New(t))...)
+				nodes := startThreeNodes(t, fakeredis.New(t))
+				service := newService(t, limiter.Limit{Capacity: 4, Wait: time.Minute}, nodes...)
 				for i := range 60 {
-					s.send(t.Context(), i, 100*time.Millisecond)
+					service.send(i, 100*time.Millisecond)
 				}
 				wait(10 * time.Millisecond)
-				changed := *s.limit
-				tc.change(&changed)
-				s.limit = &changed
-				for i := range 3 { // each node learns of the change
-					s.send(t.Context(), i, 100*time.Millisecond)
+
+				// Each node learns of the new limit with its next request.
+				service.bucket.Limit = concurrency(test.newLimit)
+				for i := range nodes {
+					service.send(i, 100*time.Millisecond)
 				}
+
+				// Measure from when the requests that started under the old limit have ended.
 				wait(100 * time.Millisecond)
-				s.note(func() { s.most = 0 })
+				service.withLock(func() { service.mostAtOnce = 0 })
 				start := time.Now()
-				s.all.Wait()
-				if s.most != tc.wantAtOnce || time.Since(start) > tc.wantWithin {
-					t.Errorf("at most %d requests at once, the last one has ended after %s; want %d, at most %s",
-						s.most, time.Since(start), tc.wantAtOnce, tc.wantWithin)
+				service.requests.Wait()
+
+				service.expectMostAtOnce(test.wantAtOnce)
+				if took := time.Since(start); took > test.wantWithin {
+					t.Errorf("the last request has ended after %s, want at most %s", took, test.wantWithin)
 				}
 			})
 		})
 	}
-
-	f("fewer permits", testCase{
-		change:     func(l *limiter.Limit) { l.Capacity = 1 },
-		wantAtOnce: 1,
-		wantWithin: 7 * time.Second,
-	})
-	f("no queue", testCase{change: func(l *limiter.Limit) { l.Wait = 0 }, wantAtOnce: 4, wantWithin: 2 * time.Second})
 }
 
-// A bad configuration removes a route, and a rollback restores it.
-func TestQueueOfRouteThatReturns(t *testing.T) {
+// A bad configuration removes a route, and a rollback restores it. Old and new requests share the same permits.
+func TestQueueSurvivesTheRemovalOfItsRoute(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := newTest(t, nil)
-		s := newService(t, 2, time.Minute, l)
+		node := startNodeWith(t, limiter.Options{})
+		service := newService(t, limiter.Limit{Capacity: 2, Wait: time.Minute}, node)
 		for i := range 40 {
-			s.send(t.Context(), i, 100*time.Millisecond)
+			service.send(i, 100*time.Millisecond)
 		}
 		wait(150 * time.Millisecond)
-		l.limiter.Retain(nil)
+
+		node.limiter.Retain(nil) // a reload that keeps no limit
 		for i := range 10 {
-			s.send(t.Context(), 40+i, 100*time.Millisecond)
+			service.send(40+i, 100*time.Millisecond)
 		}
-		s.all.Wait()
-		if s.most != 2 || len(s.started) != 50 {
-			t.Errorf("%d requests have started, at most %d at once; want 50, 2", len(s.started), s.most)
-		}
+		service.requests.Wait()
+
+		service.expectStarted(50)
+		service.expectMostAtOnce(2)
 	})
 }
 
-// A request that cannot get a permit in time is rejected at once.
-func TestQueueIsFull(t *testing.T) {
+func TestRequestThatWouldWaitTooLongIsRejectedAtOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := newService(t, 2, 10*time.Second, newTest(t, use(fakeredis.New(t))))
+		const lasts = 1900 * time.Millisecond
+		service := newService(t, limiter.Limit{Capacity: 2, Wait: 10 * time.Second}, startNode(t, fakeredis.New(t)))
+
+		// From four requests, the node learns how long one lasts.
 		for i := range 4 {
-			s.send(t.Context(), i, 1900*time.Millisecond)
+			service.send(i, lasts)
 		}
-		s.all.Wait()
+		service.requests.Wait()
 		synctest.Wait() // Redis knows that they have ended
+
+		// Within 10 s, each of the 2 permits is handed on 5 times. So 2 requests start, and 10 can wait.
 		for i := range 20 {
-			s.send(t.Context(), i, 1900*time.Millisecond)
+			service.send(i, lasts)
 		}
 		synctest.Wait()
-		if len(s.rejected) != 8 {
-			t.Errorf("%d of 20 requests are rejected at once, want 8: 2 are in progress, and 10 can wait",
-				len(s.rejected))
+		if got := len(service.rejected); got != 8 {
+			t.Errorf("%d of 20 requests are rejected at once, want 8", got)
 		}
-		s.all.Wait()
-		if len(s.started) != 4+12 {
-			t.Errorf("%d requests have started, want 16", len(s.started))
-		}
+
+		service.requests.Wait()
+		service.expectStarted(4 + 2 + 10)
 	})
 }

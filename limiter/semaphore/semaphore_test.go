@@ -5,7 +5,6 @@ import (
 	"context"
 	"io"
 	"regexp"
-	"runtime/debug"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -14,8 +13,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/rs/zerolog"
-	"go.uber.org/goleak"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter"
@@ -23,120 +20,56 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestMain(m *testing.M) {
-	debug.SetGCPercent(400) // the fake Redis's scripts allocate a lot, but the live heap is small
-	goleak.VerifyTestMain(m)
-}
-
-func wait(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
-}
-
-func use(r *fakeredis.Server) func(*limiter.Options) {
-	return func(o *limiter.Options) { o.Redis = r.Connect("") }
-}
-
-func newLimiter(t *testing.T, change func(*limiter.Options)) *limiter.Limiter {
-	t.Helper()
-	var o limiter.Options
-	if change != nil {
-		change(&o)
-	}
-	l := limiter.New(o)
-	t.Cleanup(l.Close)
-	synctest.Wait() // the connections are ready
-	return l
-}
-
-// newTest returns a node that is closed when the test ends.
-func newTest(t *testing.T, change func(*limiter.Options)) *Set {
-	t.Helper()
-	s := New(newLimiter(t, change), zerolog.Nop())
-	t.Cleanup(s.Close)
-	synctest.Wait()
-	return s
-}
-
-// newKilled returns a node that acquires permits, but never renews or releases them.
-func newKilled(t *testing.T, r *fakeredis.Server) *Set {
-	t.Helper()
-	s := newSet(newLimiter(t, use(r)), zerolog.Nop())
-	s.running.Go(func() { s.batcher.Run(s.ctx) })
-	t.Cleanup(s.Close)
-	return s
-}
-
-func threeNodes(t *testing.T, r *fakeredis.Server) (nodes []*Set) {
-	t.Helper()
-	for range 3 {
-		nodes = append(nodes, newTest(t, func(o *limiter.Options) {
-			use(r)(o)
-			o.Size = func() int { return 3 }
-		}))
-	}
-	return nodes
-}
-
-// request is a decision with its permit.
-type request struct {
-	limiter.Decision
-	permit *Permit
-}
-
-func acquire(ctx context.Context, s *Set, b limiter.Bucket) *request {
-	permit, d := s.Acquire(ctx, b)
-	return &request{Decision: d, permit: permit}
-}
-
-func (r *request) release() { r.permit.Release() }
-
-func parallel(id string, requests int) *limiter.Limit {
-	return &limiter.Limit{ID: id, Name: id, Scope: limiter.ScopeUser, Kind: limiter.Concurrency, Capacity: requests}
-}
-
 // Twelve clients that send continuously to three nodes never have more than four requests in flight.
 func TestConcurrencyHoldsForCluster(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		nodes := threeNodes(t, fakeredis.New(t))
-		b := limiter.Bucket{Limit: parallel("c", 4), Key: "ann"}
-		var current, most, passed atomic.Int64
-		var all sync.WaitGroup
+		nodes := startThreeNodes(t, fakeredis.New(t))
+		ann := limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: 4})}
+
+		var inProgress, mostAtOnce, served atomic.Int64
+		var clients sync.WaitGroup
 		for i := range 12 {
-			all.Go(func() {
+			clients.Go(func() {
 				for start := time.Now(); time.Since(start) < time.Second; {
-					if d := acquire(t.Context(), nodes[i%3], b); d.Allowed {
-						n := current.Add(1)
-						most.Store(max(most.Load(), n))
-						passed.Add(1)
+					if request := acquire(t.Context(), nodes[i%3], ann); request.Allowed {
+						served.Add(1)
+						atOnce := inProgress.Add(1)
+						mostAtOnce.Store(max(mostAtOnce.Load(), atOnce))
+
 						time.Sleep(10 * time.Millisecond)
-						current.Add(-1)
-						d.release()
+						inProgress.Add(-1)
+						request.release()
 					}
 					time.Sleep(time.Millisecond)
 				}
 			})
 		}
-		all.Wait()
-		if most.Load() != 4 || passed.Load() < 300 {
-			t.Errorf("at most %d at once, and %d in all; want 4, and nearly 400", most.Load(), passed.Load())
+		clients.Wait()
+
+		if got := mostAtOnce.Load(); got != 4 {
+			t.Errorf("up to %d requests were in progress at once, want 4", got)
+		}
+		if got := served.Load(); got < 300 { // 4 permits that are never idle serve 400 requests of 10 ms in a second
+			t.Errorf("served %d requests, want at least 300", got)
 		}
 	})
 }
 
-// A client that waits for each response is never rejected, although each request reaches another node.
+// A client that waits for each response is never rejected, although each request reaches another node, and releases are
+// sent in the background.
 func TestSequentialRequestsNeedOnePermit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		nodes := threeNodes(t, fakeredis.New(t))
-		b := limiter.Bucket{Limit: parallel("c", 1), Key: "ann"}
+		nodes := startThreeNodes(t, fakeredis.New(t))
+		ann := limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: 1})}
+
 		for i := range 1000 {
-			d := acquire(t.Context(), nodes[i%3], b)
-			if !d.Allowed {
-				t.Fatalf("request %d: got %+v", i, d)
+			request := acquire(t.Context(), nodes[i%3], ann)
+			if !request.Allowed {
+				t.Fatalf("request %d: got %+v, want an admission", i, request)
 			}
-			d.release()
+			request.release()
 		}
 	})
 }
@@ -145,30 +78,38 @@ func TestSequentialRequestsNeedOnePermit(t *testing.T) {
 func TestPermitsOfKilledNodeExpire(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		killed, other := newKilled(t, s), newTest(t, use(s)) // the first one renews nothing
-		limit := parallel("c", 2)
-		b := limiter.Bucket{Limit: limit, Key: "ann"}
-		acquire(t.Context(), killed, b)
-		long := acquire(t.Context(), other, b)
-		if d := acquire(t.Context(), other, b); d.Allowed || d.RetryAfter != time.Second || d.Limit != limit {
-			t.Errorf("the third request got %+v", d)
+		redis := fakeredis.New(t)
+		killed := startKilledNode(t, redis)
+		node := startNode(t, redis)
+		ann := limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: 2})}
+
+		// Each node takes one of the two permits.
+		acquire(t.Context(), killed, ann)
+		longRequest := acquire(t.Context(), node, ann)
+		third := acquire(t.Context(), node, ann)
+		if third.Allowed || third.RetryAfter != time.Second || third.Limit != ann.Limit {
+			t.Errorf("the third request got %+v, want a rejection for a second", third)
 		}
+
 		wait(14 * time.Second)
-		if acquire(t.Context(), other, b).Allowed {
-			t.Error("a permit is free too early")
+		if acquire(t.Context(), node, ann).Allowed {
+			t.Error("a permit is free after 14 s")
 		}
+
 		wait(2 * time.Second)
-		if d := acquire(t.Context(), other, b); !d.Allowed {
-			t.Errorf("the permit of the killed node is still taken: %+v", d)
+		if got := acquire(t.Context(), node, ann); !got.Allowed {
+			t.Errorf("after 16 s, the permit of the killed node is still taken: %+v", got)
 		}
+
+		// Now the live node has both permits, and renews them.
 		wait(time.Minute)
-		if acquire(t.Context(), other, b).Allowed {
+		if acquire(t.Context(), node, ann).Allowed {
 			t.Error("the permits of long requests have expired")
 		}
-		long.release()
+
+		longRequest.release()
 		synctest.Wait()
-		if !acquire(t.Context(), other, b).Allowed {
+		if !acquire(t.Context(), node, ann).Allowed {
 			t.Error("the permit of an ended request is not free")
 		}
 	})
@@ -177,87 +118,96 @@ func TestPermitsOfKilledNodeExpire(t *testing.T) {
 // If Redis answers too late, the permit is free after the next renewal at the latest.
 func TestLateReplyKeepsNoPermit(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		s := fakeredis.New(t)
-		l := newTest(t, use(s))
-		b := limiter.Bucket{Limit: parallel("c", 1), Key: "ann"}
-		acquire(t.Context(), l, b).release() // the client is connected
-		release := s.HoldReplies()
-		defer release()
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		ann := limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: 1})}
+		acquire(t.Context(), node, ann).release() // opens a connection
+
+		// Redis gets a request, which stops waiting for the reply.
+		releaseReplies := redis.HoldReplies()
+		defer releaseReplies()
 		ctx, cancel := context.WithCancel(t.Context())
-		decision := make(chan *request)
-		go func() { decision <- acquire(ctx, l, b) }()
-		synctest.Wait() // Redis has the request
+		result := make(chan *request)
+		go func() { result <- acquire(ctx, node, ann) }()
+		synctest.Wait()
 		cancel()
-		d := <-decision
-		if !d.Allowed || d.Source != limiter.SourceLocal {
-			t.Fatalf("got %+v, want allowed by this node", d)
+		request := <-result
+		if !request.Allowed || request.Source != limiter.SourceLocal {
+			t.Fatalf("got %+v, want allowed by this node", request)
 		}
-		d.release()
-		release()
+
+		// The request ends before the reply arrives.
+		request.release()
+		releaseReplies()
 		wait(permitRenewal + time.Second)
-		if got := testutil.Must(l.State(b)); got.Used != 0 {
-			t.Errorf("%d permits are taken, want none", got.Used)
+
+		if got := testutil.Must(node.State(ann)).Used; got != 0 {
+			t.Errorf("%d permits are taken, want none", got)
 		}
 	})
 }
 
-// Without Redis, each node admits its share, but at least one request.
-func TestConcurrencyWithoutRedis(t *testing.T) {
+func TestOneOfThreeNodesWithoutRedisHasAThirdOfThePermits(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		capacity int
-		want     int // requests that one of three nodes admits
-	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.capacity), func(t *testing.T) {
-			t.Helper()
+	f := func(name string, permits, wantAdmitted int) {
+		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l := newTest(t, func(o *limiter.Options) { o.Size = func() int { return 3 } })
-				b := limiter.Bucket{Limit: parallel("c", tc.capacity), Key: "ann"}
-				var held []*request
+				node := startNodeWith(t, limiter.Options{Size: func() int { return 3 }})
+				ann := limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: permits})}
+
+				var admitted []*request
 				for range 20 {
-					if d := acquire(t.Context(), l, b); d.Allowed {
-						held = append(held, d)
+					if request := acquire(t.Context(), node, ann); request.Allowed {
+						admitted = append(admitted, request)
 					}
 				}
-				if len(held) != tc.want {
-					t.Errorf("limit %d: one of three nodes admitted %d, want %d", tc.capacity, len(held), tc.want)
+				if len(admitted) != wantAdmitted {
+					t.Fatalf("admitted %d with a limit of %d, want %d", len(admitted), permits, wantAdmitted)
 				}
-				held[0].release()
-				if !acquire(t.Context(), l, b).Allowed {
-					t.Errorf("limit %d: the permit of an ended request is not free", tc.capacity)
+
+				admitted[0].release()
+				if !acquire(t.Context(), node, ann).Allowed {
+					t.Error("the permit of an ended request is not free")
 				}
 			})
 		})
 	}
 
-	f(testCase{capacity: 9, want: 3})
-	f(testCase{capacity: 4, want: 1})
-	f(testCase{capacity: 1, want: 1})
+	f("a third", 9, 3)
+	f("rounded down", 4, 1)
+	f("at least one", 1, 1)
 }
 
 // A node that finds Redis empty counts its own permits at once, and the probe restores those of the other nodes.
 func TestPermitsAreRestoredWhenRedisIsEmpty(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		nodes := threeNodes(t, r)
-		ann := limiter.Bucket{Limit: parallel("c", 2), Key: "ann"}
-		bob := limiter.Bucket{Limit: parallel("c", 2), Key: "bob"}
+		redis := fakeredis.New(t)
+		nodes := startThreeNodes(t, redis)
+		annsNode, bobsNode, thirdNode := nodes[0], nodes[1], nodes[2]
+		limit := concurrency(limiter.Limit{Capacity: 2})
+		ann := limiter.Bucket{Key: "ann", Limit: limit}
+		bob := limiter.Bucket{Key: "bob", Limit: limit}
 		for range 2 {
-			acquire(t.Context(), nodes[0], ann)
-			acquire(t.Context(), nodes[1], bob)
+			acquire(t.Context(), annsNode, ann)
+			acquire(t.Context(), bobsNode, bob)
 		}
 		wait(100 * time.Millisecond)
-		r.FlushAll()
-		if acquire(t.Context(), nodes[0], ann).Allowed || acquire(t.Context(), nodes[2], ann).Allowed {
-			t.Error("ann has a third permit, although her node has found Redis empty")
+
+		redis.FlushAll()
+
+		// Ann's next request reaches her node, which restores her permits.
+		if acquire(t.Context(), annsNode, ann).Allowed {
+			t.Error("ann gets a third permit on her node")
 		}
+		if acquire(t.Context(), thirdNode, ann).Allowed {
+			t.Error("ann gets a third permit on another node, although hers has found Redis empty")
+		}
+
+		// Bob's node gets no request, and finds out by its next probe.
 		wait(time.Second)
-		if acquire(t.Context(), nodes[2], bob).Allowed {
-			t.Error("bob has a third permit after the next probe")
+		if acquire(t.Context(), thirdNode, bob).Allowed {
+			t.Error("bob gets a third permit after the next probe")
 		}
 	})
 }
@@ -265,203 +215,234 @@ func TestPermitsAreRestoredWhenRedisIsEmpty(t *testing.T) {
 // With on_redis_down: closed, a queue pauses during an outage and resumes afterwards.
 func TestClosedLimitGrantsNothingWithoutRedis(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		s := newService(t, 3, time.Minute, threeNodes(t, r)...)
-		s.limit.OnRedisDown = limiter.DownClosed
-		for i := range 3 {
-			s.send(t.Context(), 3*i, 10*time.Second) // all on the first node
+		redis := fakeredis.New(t)
+		limit := limiter.Limit{Capacity: 3, Wait: time.Minute, OnRedisDown: limiter.DownClosed}
+		service := newService(t, limit, startThreeNodes(t, redis)...)
+
+		// Three requests on the first node take all permits, and six wait on all nodes.
+		for _, number := range []int{0, 3, 6} {
+			service.send(number, 10*time.Second)
 		}
 		synctest.Wait()
 		for i := range 6 {
-			s.send(t.Context(), 10+i, time.Second)
+			service.send(10+i, time.Second)
 		}
 		wait(time.Millisecond)
-		r.Requests(fakeredis.Lose)
+
+		// The three end during the outage, but nobody gets their permits.
+		redis.Requests(fakeredis.Lose)
 		wait(15 * time.Second)
-		s.note(func() {
-			if len(s.started) != 3 {
-				t.Errorf("%d requests have started without Redis, want only the first 3", len(s.started))
-			}
-		})
-		r.Requests(nil)
-		s.all.Wait()
-		if len(s.started) != 9 || s.most != 3 {
-			t.Errorf("%d requests have started, at most %d at once; want 9, 3", len(s.started), s.most)
-		}
+		service.expectStarted(3)
+
+		redis.Requests(nil)
+		service.requests.Wait()
+		service.expectStarted(3 + 6)
+		service.expectMostAtOnce(3)
 	})
 }
 
 // Redis refuses the first SUBSCRIBE. Without a retry, permits would be handed over only once a second.
 func TestRefusedSubscriptionIsRetried(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		s := newService(t, 1, time.Minute, threeNodes(t, r)...)
-		r.Requests(func(b []byte) ([]byte, bool) {
-			return bytes.ReplaceAll(b, []byte("subscribe"), []byte("xubscribe")), true
+		redis := fakeredis.New(t)
+		service := newService(t, limiter.Limit{Capacity: 1, Wait: time.Minute}, startThreeNodes(t, redis)...)
+
+		// Each node subscribes with its first request, but Redis gets an unknown command.
+		redis.Requests(func(data []byte) ([]byte, bool) {
+			return bytes.ReplaceAll(data, []byte("subscribe"), []byte("xubscribe")), true
 		})
-		s.sendMany(t.Context(), 3)
-		r.Requests(nil)
+		service.serveRequestsOf100ms(3)
+
+		redis.Requests(nil)
 		wait(2 * time.Second)
-		if took := s.sendMany(t.Context(), 10); took > 1010*time.Millisecond {
-			t.Errorf("10 requests of 100 ms took %s", took)
+
+		if took := service.serveRequestsOf100ms(10); took > 1010*time.Millisecond {
+			t.Errorf("10 requests of 100 ms took %s, want a second", took)
 		}
 	})
 }
 
 // A Redis that is 30 ms away decides every request, and the limit holds.
-func TestDistantRedis(t *testing.T) {
+func TestLimitHoldsWithDistantRedis(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		r.Requests(func(b []byte) ([]byte, bool) { time.Sleep(30 * time.Millisecond); return b, true })
-		s := newService(t, 4, time.Minute, threeNodes(t, r)...)
-		wait(time.Second)
+		redis := fakeredis.New(t)
+		redis.Requests(delayBy(30 * time.Millisecond))
+		service := newService(t, limiter.Limit{Capacity: 4, Wait: time.Minute}, startThreeNodes(t, redis)...)
+		wait(time.Second) // the connections are ready
+
 		for i := range 100 {
-			s.send(t.Context(), i, 100*time.Millisecond)
+			service.send(i, 100*time.Millisecond)
 			wait(5 * time.Millisecond)
 		}
-		s.all.Wait()
-		if s.most != 4 || len(s.started) != 100 {
-			t.Errorf("%d requests have started, at most %d at once; want 100, 4", len(s.started), s.most)
+		service.requests.Wait()
+
+		service.expectStarted(100)
+		service.expectMostAtOnce(4)
+	})
+}
+
+func TestShadowLimitReportsWhatItWouldReject(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		node := startNode(t, fakeredis.New(t))
+		ann := limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: 1, Shadow: true})}
+
+		first := acquire(t.Context(), node, ann)
+		if first.Shadows != nil {
+			t.Errorf("the first request got %+v, want no report", first)
+		}
+
+		second := acquire(t.Context(), node, ann)
+		if !second.Allowed || !slices.Contains(second.Shadows, ann.Limit) || second.permit != nil {
+			t.Errorf("the second request got %+v, want a reported admission without a permit", second)
+		}
+
+		// Nothing stays behind, even if a permit is released twice.
+		first.release()
+		first.release()
+		synctest.Wait()
+		if len(node.active)+len(node.pending)+len(node.dirty) > 0 {
+			t.Errorf("%d semaphores, %d pending permits and %d changes are left, want none",
+				len(node.active), len(node.pending), len(node.dirty))
+		}
+		if got := testutil.Must(node.State(ann)).Used; got != 0 {
+			t.Errorf("%d permits are taken, want none", got)
 		}
 	})
 }
 
-// A shadow limit reports what it would reject. Nothing stays in memory.
-func TestShadowLimit(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		s := newTest(t, use(fakeredis.New(t)))
-		b := limiter.Bucket{Limit: parallel("c", 1), Key: "ann"}
-		b.Limit.Shadow = true
-		first := acquire(t.Context(), s, b)
-		second := acquire(t.Context(), s, b)
-		if first.Shadows != nil || !second.Allowed || !slices.Contains(second.Shadows, b.Limit) || second.permit != nil {
-			t.Errorf("got %+v and %+v, want both admitted, and the second one reported", first, second)
-		}
-		first.release()
-		first.release()
-		synctest.Wait()
-		if len(s.active)+len(s.pending)+len(s.dirty) > 0 || testutil.Must(s.State(b)).Used != 0 {
-			t.Errorf("%d semaphores, %d pending permits and %d changes are left",
-				len(s.active), len(s.pending), len(s.dirty))
-		}
-	})
+// failScriptsOf returns a fault for requests that makes the script fail for the semaphore of one caller under the limit
+// "c". It changes the number of keys before the first one from 3 to 0.
+func failScriptsOf(caller string) fakeredis.Fault {
+	keyCount := regexp.MustCompile(`3(\r\n\$\d+\r\nrate:test:\{c:` + caller + `)`)
+	return func(data []byte) ([]byte, bool) { return keyCount.ReplaceAll(data, []byte("0$1")), true }
 }
 
 // Redis refuses the calls for one key, as for a hash slot that is half moved. Other callers' releases must not wait.
 func TestErrorAboutOneKeyDoesNotAffectOtherCallers(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		node := newTest(t, use(r))
-		limit := parallel("c", 1)
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		limit := concurrency(limiter.Limit{Capacity: 1})
 
-		held := acquire(t.Context(), node, limiter.Bucket{Limit: limit, Key: "stuck"})
-		keyCount := regexp.MustCompile(`3(\r\n\$\d+\r\nrate:test:\{c:stuck)`)
-		r.Requests(func(b []byte) ([]byte, bool) { // with too few keys, the script fails
-			return keyCount.ReplaceAll(b, []byte("0$1")), true
-		})
-		held.release()
+		// The release of this permit fails again and again.
+		stuck := acquire(t.Context(), node, limiter.Bucket{Key: "stuck", Limit: limit})
+		redis.Requests(failScriptsOf("stuck"))
+		stuck.release()
 
+		// Each of ann's requests needs the permit that the previous one has released.
 		for i := range 200 {
-			d := acquire(t.Context(), node, limiter.Bucket{Limit: limit, Key: "ann"})
-			if !d.Allowed || d.Source != limiter.SourceRedis {
-				t.Fatalf("request %d: got %+v", i, d)
+			request := acquire(t.Context(), node, limiter.Bucket{Key: "ann", Limit: limit})
+			if !request.Allowed || request.Source != limiter.SourceRedis {
+				t.Fatalf("request %d: got %+v, want an admission by Redis", i, request)
 			}
-			d.release()
+			request.release()
 			wait(time.Millisecond)
 		}
 	})
 }
 
-// Calls for one key fail, as when one master of a Redis Cluster is down. Calls for other keys keep the breaker closed.
+// Calls for one key fail, as when one master of a Redis Cluster is down. Calls for other keys keep the breaker closed,
+// so the node must see for itself that it has to hand out the permits of that key.
 func TestQueueMovesWhileOnlyItsCallsFail(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		r := fakeredis.New(t)
+		redis := fakeredis.New(t)
 		registry := prometheus.NewRegistry()
-		node := newTest(t, func(o *limiter.Options) { use(r)(o); o.Registerer = registry })
-		r.Requests(func(b []byte) ([]byte, bool) { // with too few keys, the script fails
-			const firstKey = "\r\n$27\r\nrate:test:{gpu:"
-			return bytes.ReplaceAll(b, []byte("3"+firstKey), []byte("0"+firstKey)), true
-		})
-		s := newService(t, 1, 3*time.Second, node)
-		for i := range 100 {
-			if i%20 == 0 {
-				s.send(t.Context(), i, 250*time.Millisecond)
-			}
-			acquire(t.Context(), node, limiter.Bucket{Limit: parallel("other", 5), Key: "bob"}).release()
-			wait(10 * time.Millisecond)
-			if !node.health.IsAvailable() {
-				t.Fatal("the breaker has opened")
+		node := startNodeWith(t, limiter.Options{Redis: redis.Connect(""), Registerer: registry})
+		service := newService(t, limiter.Limit{Capacity: 1, Wait: 3 * time.Second}, node)
+		bob := limiter.Bucket{Key: "bob", Limit: concurrency(limiter.Limit{ID: "other", Capacity: 5})}
+		redis.Requests(failScriptsOf(service.bucket.Key))
+
+		// For a second, the service gets a request every 200 ms, and bob sends one every 10 ms.
+		for number := range 5 {
+			service.send(number, 250*time.Millisecond)
+			for range 20 {
+				acquire(t.Context(), node, bob).release()
+				wait(10 * time.Millisecond)
+				if !node.health.IsAvailable() {
+					t.Fatal("the breaker has opened")
+				}
 			}
 		}
-		local := localDecisions(t, registry)
-		s.note(func() {
-			if len(s.started) != 4 || s.most != 1 || local != 5 {
-				t.Errorf("%d requests have started, at most %d at once, %g were decided locally; want 4, 1, 5",
-					len(s.started), s.most, local)
-			}
-		})
-		s.all.Wait()
+
+		service.expectStarted(4) // one every 250 ms; the fifth still waits
+		service.expectMostAtOnce(1)
+		if got := countLocalDecisions(t, registry); got != 5 {
+			t.Errorf("%d requests were decided locally, want the 5 of the service", got)
+		}
+		service.requests.Wait()
 	})
 }
 
-// The last request of a node ends at any moment while the node returns to Redis. Others get its permit soon.
-func TestReleaseWhileAnOutageEnds(t *testing.T) {
+// countLocalDecisions returns how many requests were decided without Redis, according to the metrics.
+func countLocalDecisions(t *testing.T, registry prometheus.Gatherer) (count uint64) {
+	t.Helper()
+	families, err := registry.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, family := range families {
+		for _, series := range family.GetMetric() {
+			for _, label := range series.GetLabel() {
+				if family.GetName() == "gateway_limiter_check_duration_seconds" && label.GetValue() == "local" {
+					count += series.GetHistogram().GetSampleCount()
+				}
+			}
+		}
+	}
+	return count
+}
+
+// The last request of a node ends at any moment while the node returns to Redis. Others get its permit within a second,
+// and not only when it expires.
+func TestPermitReleasedWhileAnOutageEndsIsFreeSoon(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		r := fakeredis.New(t)
-		link := r.Link()
-		node := newTest(t, use(link))
-		other := newTest(t, use(r))
-		link.Requests(func(b []byte) ([]byte, bool) { time.Sleep(10 * time.Millisecond); return b, true })
-		b := limiter.Bucket{Limit: parallel("c", 1), Key: "ann"}
+		const halfOpen = 1 // the state of the breaker after the first successful probe
+		redis := fakeredis.New(t)
+		slowLink := redis.Link()
+		node := startNode(t, slowLink)
+		otherNode := startNode(t, redis)
+		slowLink.Requests(delayBy(10 * time.Millisecond))
+		ann := limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: 1})}
+
+		// Each round releases the permit during a later call of the recovery.
 		for delay := 5 * time.Millisecond; delay < 150*time.Millisecond; delay += 10 * time.Millisecond {
-			held := acquire(t.Context(), node, b)
+			request := acquire(t.Context(), node, ann)
 			for range redisclient.FailuresToOpen {
 				node.health.Report(io.EOF)
 			}
-			for node.health.State() != 1 { // half open
+			for node.health.State() != halfOpen {
 				wait(time.Millisecond)
 			}
+
 			wait(delay)
-			held.release()
+			request.release()
 			wait(time.Second)
-			if testutil.Must(other.State(b)).Used != 0 {
+
+			if testutil.Must(otherNode.State(ann)).Used != 0 {
 				t.Fatalf("a permit that was released %s after the first probe is still in use", delay)
 			}
 		}
 	})
 }
 
-func localDecisions(t *testing.T, registry prometheus.Gatherer) (sum float64) {
-	t.Helper()
-	families, err := registry.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, family := range families {
-		for _, m := range family.GetMetric() {
-			for _, label := range m.GetLabel() {
-				if family.GetName() == "gateway_limiter_check_duration_seconds" && label.GetValue() == "local" {
-					sum += float64(m.GetHistogram().GetSampleCount())
-				}
-			}
-		}
-	}
-	return sum
-}
-
+// A cached rejection says nothing about a limit that has been raised since.
 func TestRejectIfFullIgnoresTheRejectionOfALowerNumber(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := newTest(t, use(fakeredis.New(t)))
-		full := limiter.Bucket{Limit: parallel("p", 1), Key: "ann"}
-		defer acquire(t.Context(), s, full).release()
-		acquire(t.Context(), s, full)
+		node := startNode(t, fakeredis.New(t))
+		original := limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: 1})}
+		raised := limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: 2})}
 
-		if _, isRejected := s.RejectIfFull(full); !isRejected {
+		first := acquire(t.Context(), node, original)
+		defer first.release()
+		acquire(t.Context(), node, original) // is rejected, which the node caches
+
+		if _, isRejected := node.RejectIfFull(original); !isRejected {
 			t.Error("the limit is not known to be full")
 		}
-		if _, isRejected := s.RejectIfFull(limiter.Bucket{Limit: parallel("p", 2), Key: "ann"}); isRejected {
+		if _, isRejected := node.RejectIfFull(raised); isRejected {
 			t.Error("the raised limit counts as full")
 		}
 	})
