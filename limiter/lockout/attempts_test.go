@@ -7,110 +7,123 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// Each password is tried on a public page and then on a protected one, while earlier attempts are still in progress.
+// Credentials that have recently succeeded are "known": they skip the queue, and may disconnect without a failure. A
+// node knows as many credentials of a caller as its share of the limit.
+
+// An attacker makes each password known on a public page, which accepts any. Then the attacker tries it on a protected
+// page, while earlier attempts are still in progress. That at most doubles the limit of 10.
 func TestRotatingKnownCredentialsGainOneLimit(t *testing.T) {
 	t.Parallel()
-	f := func(outcome Outcome, takes time.Duration) {
-		t.Helper()
-		t.Run(testutil.CaseName(outcome, takes), func(t *testing.T) {
-			t.Helper()
+	f := func(name string, outcome Outcome, takes time.Duration) {
+		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l := oneOf(1)
-				b := tenPerHour("ann")
-				var all sync.WaitGroup
-				var checked atomic.Int64
+				node := newNodeWithoutRedis(1)
+				attacker := tenPerHour("ann")
+
+				var tried atomic.Int64
+				var attempts sync.WaitGroup
 				for i := range 1000 {
-					_, _ = login(t, l, b, strconv.Itoa(i), time.Millisecond, Succeeded)
-					all.Go(func() {
-						if d, _ := login(t, l, b, strconv.Itoa(i), takes, outcome); d.Allowed {
-							checked.Add(1)
+					onPublicPage := login{password: strconv.Itoa(i), takes: time.Millisecond, outcome: Succeeded}
+					onProtectedPage := login{password: strconv.Itoa(i), takes: takes, outcome: outcome}
+
+					_, _ = logIn(t, node, attacker, onPublicPage)
+					attempts.Go(func() {
+						if decision, _ := logIn(t, node, attacker, onProtectedPage); decision.Allowed {
+							tried.Add(1)
 						}
 					})
 					synctest.Wait()
 				}
-				all.Wait()
-				if got := checked.Load(); got < 10 || got > 20 {
-					t.Errorf("outcome %d after %s: %d attempts were checked, want 10 to 20", outcome, takes, got)
+				attempts.Wait()
+
+				if got := tried.Load(); got < 10 || got > 20 {
+					t.Errorf("%d passwords were tried on the protected page, want 10 to 20", got)
 				}
 			})
 		})
 	}
-	f(Failed, time.Second)
-	f(Abandoned, time.Second)
-	f(Abandoned, 0)
+
+	f("waits for the failure", Failed, time.Second)
+	f("disconnects after a second", Abandoned, time.Second)
+	f("disconnects at once", Abandoned, 0)
 }
 
+// A browser sends the same credentials with many parallel requests. One typo must not lock its user out.
 func TestOverlappingAttemptsCountOnce(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		password     string // empty for a form
-		takes        time.Duration
-		outcome      Outcome
-		wantFailures int
-	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.password, tc.takes, tc.outcome), func(t *testing.T) {
-			t.Helper()
+	f := func(name string, each login, wantFailures int) {
+		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l := oneOf(1)
-				b := tenPerHour("ann")
-				_, _ = login(t, l, b, "known", 0, Succeeded)
-				parallel(t, l, 1000, always(tc.password), tc.takes, tc.outcome)
-				if got := testutil.Must(l.State(b)).Used; got != tc.wantFailures {
-					t.Errorf("%q with outcome %d: got %d failures, want %d",
-						tc.password, tc.outcome, got, tc.wantFailures)
+				node := newNodeWithoutRedis(1)
+				ann := tenPerHour("ann")
+				_, _ = logIn(t, node, ann, login{password: "known", outcome: Succeeded})
+
+				logInAtOnce(t, node, ann, repeated(1000, each))
+
+				if got := countFailures(node, ann); got != wantFailures {
+					t.Errorf("got %d failures, want %d", got, wantFailures)
 				}
 			})
 		})
 	}
 
-	f(testCase{password: "known", takes: time.Second, outcome: Failed, wantFailures: 1})
-	f(testCase{password: "known", takes: time.Second, outcome: Abandoned, wantFailures: 0})
-	f(testCase{password: "other", takes: time.Second, outcome: Failed, wantFailures: 1})
-	f(testCase{password: "other", takes: 30 * time.Second, outcome: Abandoned, wantFailures: 1})
-	f(testCase{takes: time.Second, outcome: Failed, wantFailures: 10})
+	f("known password fails", login{password: "known", takes: time.Second, outcome: Failed}, 1)
+	f("known password disconnects", login{password: "known", takes: time.Second, outcome: Abandoned}, 0)
+	f("other password fails", login{password: "other", takes: time.Second, outcome: Failed}, 1)
+	f("other password disconnects", login{password: "other", takes: 30 * time.Second, outcome: Abandoned}, 1)
+	f("each form counts, up to the limit", login{takes: time.Second, outcome: Failed}, 10)
 }
 
+// A user who leaves a page disconnects the requests for its images.
 func TestUserWhoKeepsLeavingPagesIsNotCharged(t *testing.T) {
 	t.Parallel()
+	page := login{password: "right", outcome: Succeeded}
+	image := login{password: "right", takes: time.Second, outcome: Abandoned}
+
 	for _, pause := range []time.Duration{0, 10 * time.Minute} {
 		t.Run(pause.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l, b := oneOf(10), tenPerHour("ann") // a single failure would lock the user out
+				node := newNodeWithoutRedis(10) // its share is a single failure
+				ann := tenPerHour("ann")
+
 				for i := range 50 {
-					if d, _ := login(t, l, b, "right", 0, Succeeded); !d.Allowed {
-						t.Fatalf("page %d with pauses of %s: got %+v", i, pause, d)
+					if got, _ := logIn(t, node, ann, page); !got.Allowed {
+						t.Fatalf("page %d: got %+v, want an admission", i, got)
 					}
 					time.Sleep(pause)
-					parallel(t, l, 30, always("right"), time.Second, Abandoned)
+					logInAtOnce(t, node, ann, repeated(30, image))
 				}
 			})
 		})
 	}
 }
 
+// An attacker could make a password known, try it, disconnect and go on to the next one. So the disconnect counts after
+// all when other credentials take its place, unless the request was too long to be a password check.
 func TestAbandonedCredentialsCountWhenTheyAreEvicted(t *testing.T) {
 	t.Parallel()
-	for takes, want := range map[time.Duration]int{time.Second: 1, 30 * time.Second: 0} {
-		t.Run(takes.String(), func(t *testing.T) {
+	f := func(name string, disconnectsAfter time.Duration, wantFailures int) {
+		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l := oneOf(1)
-				b := tenPerHour("ann")
-				_, _ = login(t, l, b, "first", 0, Succeeded)
-				parallel(t, l, 30, always("first"), takes, Abandoned)
-				for i := range 20 {
-					_, _ = login(t, l, b, strconv.Itoa(i), 0, Succeeded)
+				node := newNodeWithoutRedis(1)
+				ann := tenPerHour("ann")
+				_, _ = logIn(t, node, ann, login{password: "first", outcome: Succeeded})
+				abandoned := login{password: "first", takes: disconnectsAfter, outcome: Abandoned}
+				logInAtOnce(t, node, ann, repeated(30, abandoned))
+
+				for _, other := range withDifferentPasswords(20, login{outcome: Succeeded}) { // 10 can be known
+					_, _ = logIn(t, node, ann, other)
 				}
-				if got := testutil.Must(l.State(b)).Used; got != want {
-					t.Errorf("left after %s: got %d failures, want %d", takes, got, want)
+
+				if got := countFailures(node, ann); got != wantFailures {
+					t.Errorf("got %d failures, want %d", got, wantFailures)
 				}
 			})
 		})
 	}
+
+	f("password check", time.Second, 1)
+	f("long poll", 30*time.Second, 0)
 }

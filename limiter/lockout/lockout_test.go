@@ -5,7 +5,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,75 +13,32 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// The tests with a real Redis are in tests/integration.
-
-const block = 15 * time.Minute
-
-func tenPerHour(key string) Bucket {
-	limit := &limiter.Limit{ID: "login", Scope: limiter.ScopeIP, Rate: 10, Capacity: 10, Period: time.Hour}
-	return Bucket{Limit: limit, Key: key, Block: block}
-}
-
-// oneOf returns a node of a cluster without Redis.
-func oneOf(members int) *Lockout {
-	cluster := limiter.ClusterView{Members: members, Local: true}
-	return New(Options{Cluster: func() limiter.ClusterView { return cluster }})
-}
-
-// login makes an attempt whose check takes some time. An empty password stands for a form.
-func login(
-	t *testing.T, l *Lockout, b Bucket, password string, takes time.Duration, outcome Outcome,
-) (limiter.Decision, error) {
-	t.Helper()
-	request := Request{CanFail: true}
-	if password != "" {
-		request.Credentials = l.Fingerprint([]byte(password))
-	}
-	a, isQueued := l.Begin(b, request)
-	defer a.End(outcome)
-	if isQueued {
-		if err := a.Wait(t.Context()); err != nil {
-			return limiter.Decision{}, err
-		}
-	}
-	d := a.Check()
-	if d.Allowed {
-		time.Sleep(takes)
-	}
-	return d, nil
-}
-
-// parallel makes n attempts at once, and returns how many were checked.
-func parallel(t *testing.T, l *Lockout, n int, password func(int) string, takes time.Duration, outcome Outcome) int {
-	t.Helper()
-	var all sync.WaitGroup
-	var checked atomic.Int64
-	for i := range n {
-		all.Go(func() {
-			if d, _ := login(t, l, tenPerHour("ann"), password(i), takes, outcome); d.Allowed {
-				checked.Add(1)
-			}
-		})
-	}
-	all.Wait()
-	return int(checked.Load())
-}
-
-func always(password string) func(int) string { return func(int) string { return password } }
-
+// Without Redis, each node lets a caller fail 1/N of the limit, but at least once. Parallel attempts gain nothing,
+// however long the application takes to check them.
 func TestNodesDivideTheFailures(t *testing.T) {
 	t.Parallel()
-	for members, want := range map[int]int{1: 10, 2: 5, 3: 3, 4: 2, 20: 1} {
+	tests := []struct{ members, wantTried int }{
+		{members: 1, wantTried: 10},
+		{members: 2, wantTried: 5},
+		{members: 3, wantTried: 3},
+		{members: 4, wantTried: 2},
+		{members: 20, wantTried: 1},
+	}
+	for _, test := range tests {
 		for _, takes := range []time.Duration{0, 100 * time.Millisecond, time.Minute} {
-			t.Run(testutil.CaseName(members, takes), func(t *testing.T) {
+			t.Run(testutil.CaseName(test.members, takes), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					l := oneOf(members)
-					if got := parallel(t, l, 200, strconv.Itoa, takes, Failed); got != want {
-						t.Errorf("one of %d nodes has checked %d attempts of %s, want %d", members, got, takes, want)
+					node := newNodeWithoutRedis(test.members)
+					ann := tenPerHour("ann")
+
+					attack := withDifferentPasswords(200, login{takes: takes, outcome: Failed})
+					if tried := logInAtOnce(t, node, ann, attack); tried != test.wantTried {
+						t.Errorf("%d passwords were tried, want %d", tried, test.wantTried)
 					}
-					d, _ := login(t, l, tenPerHour("ann"), "right", 0, Succeeded)
-					if d.Allowed || d.RetryAfter < block {
-						t.Errorf("one of %d nodes: got %+v, want a lockout of at least %s", members, d, block)
+
+					got, _ := logIn(t, node, ann, login{password: "right", outcome: Succeeded})
+					if got.Allowed || got.RetryAfter < block {
+						t.Errorf("got %+v, want a lockout of at least %s", got, block)
 					}
 				})
 			})
@@ -90,124 +46,139 @@ func TestNodesDivideTheFailures(t *testing.T) {
 	}
 }
 
-func TestLockoutEnds(t *testing.T) {
+func TestLockoutEndsOnTime(t *testing.T) {
 	t.Parallel()
+	right := login{password: "right", outcome: Succeeded}
 
-	type testCase struct {
-		block       time.Duration
-		wantLockout time.Duration
-	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.block), func(t *testing.T) {
-			t.Helper()
+	f := func(name string, block, wantLockout time.Duration) {
+		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				l := oneOf(1)
-				b := tenPerHour("ann")
-				b.Block = tc.block
-				for range 30 { // rejected attempts do not count
-					_, _ = login(t, l, b, "wrong", 0, Failed)
+				node := newNodeWithoutRedis(1)
+				ann := tenPerHour("ann")
+				ann.Block = block
+				for range 30 { // the last 20 are rejected, and do not prolong the lockout
+					_, _ = logIn(t, node, ann, login{password: "wrong", outcome: Failed})
 				}
-				time.Sleep(tc.wantLockout - time.Second)
-				if d, _ := login(t, l, b, "right", 0, Succeeded); d.Allowed || d.RetryAfter != time.Second {
-					t.Errorf("a second before the end: got %+v", d)
+
+				time.Sleep(wantLockout - time.Second)
+				if got, _ := logIn(t, node, ann, right); got.Allowed || got.RetryAfter != time.Second {
+					t.Errorf("a second before the end: got %+v, want a rejection for that second", got)
 				}
+
 				time.Sleep(time.Second)
-				if d, _ := login(t, l, b, "right", 0, Succeeded); !d.Allowed {
-					t.Errorf("after %s: got %+v", tc.wantLockout, d)
+				if got, _ := logIn(t, node, ann, right); !got.Allowed {
+					t.Errorf("after %s: got %+v, want an admission", wantLockout, got)
 				}
 			})
 		})
 	}
 
-	f(testCase{block: block, wantLockout: block})
-	f(testCase{block: 0, wantLockout: 6 * time.Minute})
+	f("after the block", 15*time.Minute, 15*time.Minute)
+	f("without a block, when one failure is forgiven", 0, time.Hour/10)
 }
 
+// A node has only 10/N permits for the parallel attempts of a caller, and the others wait for up to 10 s. That must not
+// reject an ordinary user. Attempts with the same password share one permit.
 func TestRightPasswordsAreNotRefused(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
+	tests := []struct {
+		name     string
 		members  int
 		attempts int
 		password string // empty for a form
 		takes    time.Duration
+	}{
+		{name: "forms", members: 3, attempts: 30, takes: 500 * time.Millisecond}, // 3 at a time need 5 s
+		{name: "the images of a page", members: 3, attempts: 1000, password: "right", takes: 5 * time.Second},
+		{name: "long polls", members: 3, attempts: 6, password: "right", takes: time.Minute},
+		{name: "long polls with one permit", members: 10, attempts: 6, password: "right", takes: time.Minute},
 	}
-	f := func(what string, tc testCase) {
-		t.Helper()
-		t.Run(what, func(t *testing.T) {
-			t.Helper()
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				got := parallel(t, oneOf(tc.members), tc.attempts, always(tc.password), tc.takes, Succeeded)
-				if got != tc.attempts {
-					t.Errorf("%d of %d have passed", got, tc.attempts)
+				node := newNodeWithoutRedis(test.members)
+				each := login{password: test.password, takes: test.takes, outcome: Succeeded}
+
+				got := logInAtOnce(t, node, tenPerHour("ann"), repeated(test.attempts, each))
+
+				if got != test.attempts {
+					t.Errorf("admitted %d, want all %d", got, test.attempts)
 				}
 			})
 		})
 	}
-
-	f("forms", testCase{members: 3, attempts: 30, takes: 500 * time.Millisecond})
-	f("the images of a page", testCase{members: 3, attempts: 1000, password: "right", takes: 5 * time.Second})
-	f("long polls and a page", testCase{members: 3, attempts: 6, password: "right", takes: time.Minute})
-	f("long polls and a page with one permit", testCase{
-		members:  10,
-		attempts: 6,
-		password: "right",
-		takes:    time.Minute,
-	})
 }
 
 func TestKnownCredentialsSkipTheQueueUntilTheyFail(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := oneOf(1)
-		b := tenPerHour("ann")
-		_, _ = login(t, l, b, "right", 0, Succeeded)
-		_, _ = login(t, l, b, "", 0, Succeeded)
+		node := newNodeWithoutRedis(1)
+		ann := tenPerHour("ann")
+		form := login{outcome: Succeeded}
+		_, _ = logIn(t, node, ann, login{password: "known", outcome: Succeeded})
+		_, _ = logIn(t, node, ann, form)
+
+		// Ten slow uploads hold all permits for a minute.
 		var uploads sync.WaitGroup
-		uploads.Go(func() { parallel(t, l, 10, always(""), time.Minute, Succeeded) })
+		defer uploads.Wait()
+		uploads.Go(func() { logInAtOnce(t, node, ann, repeated(10, login{takes: time.Minute, outcome: Succeeded})) })
 		synctest.Wait()
-		for _, password := range []string{"", "other"} {
-			if _, err := login(t, l, b, password, 0, Succeeded); !errors.Is(err, limiter.ErrTooLong) {
-				t.Errorf("the password %q got %v, want that it waits in vain", password, err)
+
+		// A new password waits in vain. So does a form, which never becomes known.
+		for _, unknown := range []login{form, {password: "other", outcome: Succeeded}} {
+			if _, err := logIn(t, node, ann, unknown); !errors.Is(err, limiter.ErrTooLong) {
+				t.Errorf("%+v got %v, want %v", unknown, err, limiter.ErrTooLong)
 			}
 		}
-		if d, err := login(t, l, b, "right", 0, Failed); !d.Allowed {
-			t.Errorf("known credentials got %+v, %v", d, err)
+
+		// The known password passes once more, but it has been changed meanwhile.
+		outdated := login{password: "known", outcome: Failed}
+		if got, err := logIn(t, node, ann, outdated); !got.Allowed {
+			t.Errorf("known credentials got %+v and %v, want an admission", got, err)
 		}
-		if _, err := login(t, l, b, "right", 0, Failed); !errors.Is(err, limiter.ErrTooLong) {
-			t.Errorf("after a failure, they got %v, want that they wait in vain", err)
+		if _, err := logIn(t, node, ann, outdated); !errors.Is(err, limiter.ErrTooLong) {
+			t.Errorf("after a failure, they got %v, want %v", err, limiter.ErrTooLong)
 		}
-		uploads.Wait()
 	})
 }
 
-// A public page accepts every password.
+// A public page accepts every password, so an attacker can make wrong passwords known, and these need no permit. But a
+// node knows only as many as the limit.
 func TestPasswordsAcceptedByPublicPageGainOneLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := oneOf(1)
-		parallel(t, l, 200, strconv.Itoa, 0, Succeeded)
-		if got := parallel(t, l, 200, strconv.Itoa, time.Second, Failed); got != 20 {
-			t.Errorf("%d attempts were checked, want 20", got)
+		node := newNodeWithoutRedis(1)
+		attacker := tenPerHour("ann")
+		logInAtOnce(t, node, attacker, withDifferentPasswords(200, login{outcome: Succeeded}))
+
+		tried := logInAtOnce(t, node, attacker, withDifferentPasswords(200, login{takes: time.Second, outcome: Failed}))
+
+		if tried != 20 {
+			t.Errorf("%d passwords were tried, want 20: 10 known ones, and 10 with a permit", tried)
 		}
 	})
 }
 
-func TestOnRedisDown(t *testing.T) {
+func TestOpenAndClosedLimitsIgnoreFailuresWithoutRedis(t *testing.T) {
 	t.Parallel()
-	for mode, want := range map[string]limiter.Source{
-		limiter.DownOpen:   limiter.SourceOpen,
-		limiter.DownClosed: limiter.SourceClosed,
-	} {
-		t.Run(mode, func(t *testing.T) {
-			l := oneOf(3)
-			b := tenPerHour("ann")
-			b.Limit.OnRedisDown = mode
+	tests := []struct {
+		onRedisDown string
+		wantAllowed bool
+		wantSource  limiter.Source
+	}{
+		{onRedisDown: limiter.DownOpen, wantAllowed: true, wantSource: limiter.SourceOpen},
+		{onRedisDown: limiter.DownClosed, wantAllowed: false, wantSource: limiter.SourceClosed},
+	}
+	for _, test := range tests {
+		t.Run(test.onRedisDown, func(t *testing.T) {
+			node := newNodeWithoutRedis(3)
+			ann := tenPerHour("ann")
+			ann.Limit.OnRedisDown = test.onRedisDown
+
 			for range 20 {
-				d, _ := login(t, l, b, "wrong", 0, Failed)
-				if d.Source != want || d.Allowed != (mode == limiter.DownOpen) {
-					t.Fatalf("%s: got %+v", mode, d)
+				got, _ := logIn(t, node, ann, login{password: "wrong", outcome: Failed})
+				if got.Allowed != test.wantAllowed || got.Source != test.wantSource {
+					t.Fatalf("got %+v, want allowed %t by %s", got, test.wantAllowed, test.wantSource)
 				}
 			}
 		})
@@ -217,70 +188,87 @@ func TestOnRedisDown(t *testing.T) {
 func TestRefundForgivesFailures(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := oneOf(1)
-		b := tenPerHour("ann")
-		parallel(t, l, 10, strconv.Itoa, 0, Failed)
-		got := testutil.Must(l.Refund(b, 3))
-		if got != (limiter.BucketState{Capacity: 10, Used: 7, Remaining: 3, ResetAfter: 42 * time.Minute}) {
-			t.Errorf("after a refund of 3: got %+v", got)
+		node := newNodeWithoutRedis(1)
+		ann := tenPerHour("ann")
+		logInAtOnce(t, node, ann, withDifferentPasswords(10, login{outcome: Failed}))
+
+		want := limiter.BucketState{Capacity: 10, Used: 7, Remaining: 3, ResetAfter: 7 * 6 * time.Minute}
+		if got := testutil.Must(node.Refund(ann, 3)); got != want {
+			t.Errorf("after a refund of 3: got %+v, want %+v", got, want)
 		}
-		if got := testutil.Must(l.Refund(b, 100_000_000_000)); got.Remaining != 10 || got.ResetAfter > 0 {
-			t.Errorf("after a refund of everything: got %+v", got)
+
+		if got := testutil.Must(node.Refund(ann, limiter.MaxQuota)); got.Remaining != 10 || got.ResetAfter > 0 {
+			t.Errorf("after the largest refund: got %+v, want a full bucket", got)
 		}
 	})
 }
 
 func TestLookupStoresNoCaller(t *testing.T) {
 	t.Parallel()
-	l := oneOf(1)
+	node := newNodeWithoutRedis(1)
 
-	state := testutil.Must(l.State(tenPerHour("unknown")))
+	state := testutil.Must(node.State(tenPerHour("unknown")))
 
-	if state.Remaining != 10 || len(l.callers) != 0 {
-		t.Errorf("got %+v and %d stored callers, want 10 remaining and none", state, len(l.callers))
+	if state.Remaining != 10 || len(node.callers) != 0 {
+		t.Errorf("got %+v and %d stored callers, want 10 remaining and none", state, len(node.callers))
 	}
 }
 
 func TestFloodOfKeysIsBoundedAndEndsNoLockout(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := oneOf(1)
-		b := tenPerHour(strings.Repeat("long", 1000))
-		l.Charge(b, 10)
+		node := newNodeWithoutRedis(1)
+		lockedOut := tenPerHour(strings.Repeat("long", 1000))
+		node.Charge(lockedOut, 10)
+
 		for i := range 2 * maxCallers {
-			l.Charge(Bucket{Limit: b.Limit, Key: strconv.Itoa(i)}, 1)
+			node.Charge(Bucket{Key: strconv.Itoa(i), Limit: lockedOut.Limit}, 1)
 		}
-		if _, isLockedOut := l.Peek(func() Bucket { return b }); !isLockedOut || len(l.callers) > maxCallers {
-			t.Errorf("locked out: %t, with %d callers", isLockedOut, len(l.callers))
+
+		if _, isLockedOut := node.Peek(func() Bucket { return lockedOut }); !isLockedOut {
+			t.Error("the flood has ended the lockout")
 		}
-		for name := range l.callers {
+		if got := len(node.callers); got > maxCallers {
+			t.Errorf("the node stores %d callers, want at most %d", got, maxCallers)
+		}
+		for name := range node.callers {
 			if len(name) > 100 {
-				t.Errorf("the node keeps a name of %d bytes", len(name))
+				t.Errorf("the node keeps a name of %d bytes, want that long keys are hashed", len(name))
 			}
 		}
 	})
 }
 
+// Peek runs for every request, so it must cost nothing in normal times. It does not even ask for the bucket.
 func TestPeekTakesNoLockWhileNobodyIsLockedOut(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		l := oneOf(1)
-		l.Charge(tenPerHour("ann"), 10)
-		time.Sleep(7 * time.Minute)
-		l.Charge(tenPerHour("bob"), 9)
-		l.Peek(func() Bucket { t.Error("the caller is looked up"); return tenPerHour("bob") })
+		node := newNodeWithoutRedis(1)
+		node.Charge(tenPerHour("ann"), 10)
+		time.Sleep(7 * time.Minute)       // one failure is forgiven after 6 minutes, which ends ann's lockout
+		node.Charge(tenPerHour("bob"), 9) // one too few for a lockout
+
+		node.Peek(func() Bucket {
+			t.Error("the caller is looked up")
+			return tenPerHour("bob")
+		})
 	})
 }
 
+// Failures are stored as the time until they are forgiven. At 10 a day, two typos are nearly 5 hours, which would be 48
+// failures at 10 an hour. So a new rate starts a new bucket.
 func TestLooserRateLocksNobodyOut(t *testing.T) {
 	t.Parallel()
-	l := oneOf(1)
-	daily := tenPerHour("ann")
-	daily.Limit.Period = 24 * time.Hour
+	node := newNodeWithoutRedis(1)
+	tenPerDay := tenPerHour("ann")
+	tenPerDay.Limit.Period = 24 * time.Hour
 	for range 2 {
-		_, _ = login(t, l, daily, "typo", 0, Failed)
+		_, _ = logIn(t, node, tenPerDay, login{password: "typo", outcome: Failed})
 	}
-	if d, _ := login(t, l, tenPerHour("ann"), "right", 0, Succeeded); !d.Allowed {
-		t.Errorf("got %+v", d)
+
+	got, _ := logIn(t, node, tenPerHour("ann"), login{password: "right", outcome: Succeeded})
+
+	if !got.Allowed {
+		t.Errorf("got %+v, want an admission", got)
 	}
 }

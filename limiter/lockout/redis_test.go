@@ -9,10 +9,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// redisNode is one of three nodes that share a Redis.
+// redisNode is one of three nodes that share a Redis. It is also its own [Metrics].
 type redisNode struct {
 	*Lockout
 
@@ -24,78 +23,101 @@ func (n *redisNode) CountCall(error) { n.calls.Add(1) }
 
 func (n *redisNode) CountCheck(limiter.Source, time.Duration) { n.checks.Add(1) }
 
-func startRedisNode(t *testing.T, server *fakeredis.Server) *redisNode {
+// startRedisNode returns a node that is closed when the test ends.
+func startRedisNode(t *testing.T, redis *fakeredis.Server) *redisNode {
 	t.Helper()
-	client := server.Connect("")
+	client := redis.Connect("")
 	start := time.Now()
 	now := func() int64 { return int64(time.Since(start)) }
 
-	n := &redisNode{health: redisclient.NewHealth(client, redisclient.HealthOptions{Now: now})}
-	n.Lockout = New(Options{
+	node := &redisNode{health: redisclient.NewHealth(client, redisclient.HealthOptions{Now: now})}
+	node.Lockout = New(Options{
 		Redis:   client,
-		Health:  n.health,
-		Metrics: n,
+		Health:  node.health,
+		Metrics: node,
 		Cluster: func() limiter.ClusterView { return limiter.ClusterView{Members: 3} },
 	})
-	t.Cleanup(n.Close)
-	return n
+	t.Cleanup(node.Close)
+	return node
 }
 
+// If the call that counts a failure fails, the node assumes one failure on each of the three nodes. That estimate must
+// not last, and the real failure must be neither lost nor counted twice.
 func TestTypoDuringAFailedCallCountsOnce(t *testing.T) {
 	t.Parallel()
-	f := func(what string, fault, repair func(*fakeredis.Server)) {
-		t.Helper()
-		t.Run(what, func(t *testing.T) {
+	f := func(name string, beginFault func(redis *fakeredis.Server) (end func())) {
+		t.Run(name, func(t *testing.T) {
 			fakeredis.WithFaults(t, func(t *testing.T) {
-				server := fakeredis.New(t)
-				b := tenPerHour("ann")
-				n := startRedisNode(t, server)
-				a, _ := n.Begin(b, Request{CanFail: true})
-				if d := a.Check(); d.Source != limiter.SourceRedis {
-					t.Fatalf("got %+v, want a decision by Redis", d)
+				redis := fakeredis.New(t)
+				node := startRedisNode(t, redis)
+				ann := tenPerHour("ann")
+				attempt, _ := node.Begin(ann, Request{CanFail: true})
+				if got := attempt.Check(); got.Source != limiter.SourceRedis {
+					t.Fatalf("got %+v, want a decision by Redis", got)
 				}
-				fault(server)
-				a.End(Failed)
-				repair(server)
+
+				endFault := beginFault(redis)
+				attempt.End(Failed)
+				endFault()
 				time.Sleep(10 * refreshInterval) // the pool drops one broken connection per call
-				own := testutil.Must(n.State(b)).Used
-				others := testutil.Must(startRedisNode(t, server).State(b)).Used
-				if own != 1 || others != 1 {
-					t.Errorf("the nodes know of %d and %d failures, want one", own, others)
+
+				if got := countFailures(node.Lockout, ann); got != 1 {
+					t.Errorf("the node knows of %d failures, want 1", got)
+				}
+				if got := countFailures(startRedisNode(t, redis).Lockout, ann); got != 1 {
+					t.Errorf("another node knows of %d failures, want 1", got)
 				}
 			})
 		})
 	}
-	f("error", (*fakeredis.Server).Kill, (*fakeredis.Server).Start)
-	f("proxy_error", func(s *fakeredis.Server) { s.Replies(fakeredis.FailScripts) }, func(s *fakeredis.Server) { s.Replies(nil) })
-	f("lost_reply", func(s *fakeredis.Server) { s.Replies(loseResults) }, func(s *fakeredis.Server) { s.Replies(nil) })
+
+	f("error", func(redis *fakeredis.Server) func() {
+		redis.Kill()
+		return redis.Start
+	})
+	f("proxy_error", func(redis *fakeredis.Server) func() {
+		redis.Replies(fakeredis.FailScripts)
+		return func() { redis.Replies(nil) }
+	})
+	f("lost_reply", func(redis *fakeredis.Server) func() {
+		redis.Replies(loseResults)
+		return func() { redis.Replies(nil) }
+	})
 }
 
 // loseResults drops the replies of the script, but not the handshake of a connection that was not used before.
-func loseResults(b []byte) (transmitted []byte, open bool) {
-	if bytes.HasPrefix(b, []byte("*4\r\n")) {
+func loseResults(reply []byte) (transmitted []byte, open bool) {
+	if bytes.HasPrefix(reply, []byte("*4\r\n")) {
 		return nil, true
 	}
-	return b, true
+	return reply, true
 }
 
+// Logins report their calls to the metrics and to the circuit breaker. Otherwise each of them would keep waiting for
+// the timeout on a gateway without rate limits.
 func TestLoginsOpenTheBreakerOfAHangingRedis(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		server := fakeredis.New(t)
-		b := tenPerHour("ann")
-		n := startRedisNode(t, server)
-		_, _ = login(t, n.Lockout, b, "", 0, Succeeded)
-		if n.calls.Load() != 1 || n.checks.Load() != 1 {
-			t.Errorf("the metrics have %d calls and %d checks, want one each", n.calls.Load(), n.checks.Load())
+		redis := fakeredis.New(t)
+		node := startRedisNode(t, redis)
+		ann := tenPerHour("ann")
+		form := login{outcome: Succeeded}
+
+		_, _ = logIn(t, node.Lockout, ann, form)
+		if calls, checks := node.calls.Load(), node.checks.Load(); calls != 1 || checks != 1 {
+			t.Errorf("the metrics have %d calls and %d checks, want one each", calls, checks)
 		}
-		defer server.HoldReplies()()
+
+		releaseReplies := redis.HoldReplies()
+		defer releaseReplies()
 		for range redisclient.FailuresToOpen {
-			if d, err := login(t, n.Lockout, b, "", 0, Succeeded); !d.Allowed || d.Source != limiter.SourceLocal {
-				t.Errorf("got %+v and %v", d, err)
+			if got, err := logIn(t, node.Lockout, ann, form); !got.Allowed || got.Source != limiter.SourceLocal {
+				t.Errorf("got %+v and %v, want a local admission", got, err)
 			}
 		}
-		if n.health.IsAvailable() || n.health.Reason() != redisclient.ReasonTimeout {
-			t.Errorf("the breaker has the state %d and the reason %q", n.health.State(), n.health.Reason())
+
+		if node.health.IsAvailable() || node.health.Reason() != redisclient.ReasonTimeout {
+			t.Errorf("the breaker has the state %d and the reason %q, want open because of a timeout",
+				node.health.State(), node.health.Reason())
 		}
 	})
 }
