@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"runtime"
+	"slices"
 	"testing"
 	"time"
 
@@ -13,76 +14,83 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// newTestList returns the empty list of a single node, and its clock.
 func newTestList() (*List, *testutil.Clock) {
 	clock := testutil.NewClock(time.Date(2027, 1, 15, 12, 0, 0, 0, time.UTC))
 	return New(replicated.NewGroup(replicated.Options{Now: clock.Now})), clock
 }
 
-func set(l *List, s Subject, d time.Duration) {
-	testutil.Must(l.Set(Exception{s, Terms{Until: l.now().Add(d), By: "operator"}}))
+// setException adds or replaces an exception that lasts for the given time.
+func setException(list *List, subject Subject, lasts time.Duration) {
+	testutil.Must(list.Set(Exception{subject, Terms{Until: list.now().Add(lasts), By: "operator"}}))
 }
 
 func network(text string) Subject { return Subject{Network: netip.MustParsePrefix(text)} }
 
 func TestExceptionsExpire(t *testing.T) {
 	t.Parallel()
-	l, clock := newTestList()
-	subjects := []Subject{network("10.0.0.0/8"), {User: "ann"}, {Limit: "calls", Key: "ann"}}
-	for _, s := range subjects {
-		set(l, s, time.Minute)
+	list, clock := newTestList()
+	forAMinute := []Subject{network("10.0.0.0/8"), {User: "ann"}, {Limit: "calls", Key: "ann"}}
+	for _, subject := range forAMinute {
+		setException(list, subject, time.Minute)
 	}
-	set(l, network("10.1.0.0/16"), time.Hour)
+	forAnHour := network("10.1.0.0/16")
+	setException(list, forAnHour, time.Hour)
 
-	for _, isInEffect := range []bool{true, false} {
-		clock.Advance(30 * time.Second)
-		for _, s := range subjects {
-			if got := l.Find(s); (got != nil) != isInEffect {
-				t.Errorf("%s at %s: got %v", s, clock.Now(), got)
-			}
+	clock.Advance(30 * time.Second)
+	for _, subject := range forAMinute {
+		if list.Find(subject) == nil {
+			t.Errorf("%s has expired after 30 s", subject)
 		}
 	}
 
-	if got, _ := l.FindAddress(netip.MustParseAddr("10.1.2.3")); got.Subject != network("10.1.0.0/16") {
+	clock.Advance(30 * time.Second)
+	for _, subject := range forAMinute {
+		if got := list.Find(subject); got != nil {
+			t.Errorf("%s after a minute: got %v, want that it has expired", subject, got)
+		}
+	}
+
+	// The other methods do not see the expired exceptions either.
+	if got, _ := list.FindAddress(netip.MustParseAddr("10.1.2.3")); got.Subject != forAnHour {
 		t.Errorf("got %s, want the narrower network, which has not expired", got.Subject)
 	}
-	if len(l.Blocks()) != 1 || len(l.Overrides()) != 0 {
-		t.Errorf("got %v and %v, want only the longer block", l.Blocks(), l.Overrides())
+	if len(list.Blocks()) != 1 || len(list.Overrides()) != 0 {
+		t.Errorf("got %v and %v, want only the longer block", list.Blocks(), list.Overrides())
 	}
-	if _, _, err := l.Delete(subjects[0]); !errors.Is(err, ErrNotSet) {
-		t.Errorf("deleting an expired block: got %v", err)
+	if _, _, err := list.Delete(network("10.0.0.0/8")); !errors.Is(err, ErrNotSet) {
+		t.Errorf("deleting an expired block: got %v, want %v", err, ErrNotSet)
 	}
 }
 
-// The reference is a linear search. The addresses differ in few bits, so that many networks overlap.
+// The addresses differ only in their last byte, so that many networks overlap.
 func TestFindAddressAgreesWithALinearSearch(t *testing.T) {
 	t.Parallel()
-	l, _ := newTestList()
+	list, _ := newTestList()
 	random := rand.New(rand.NewPCG(1, 2))
 	randomAddress := func() netip.Addr {
 		format := []string{"10.0.0.%d", "2001:db8::%x"}[random.IntN(2)]
 		return netip.MustParseAddr(fmt.Sprintf(format, random.IntN(256)))
 	}
 
-	var blocked []netip.Prefix
+	var blocked []netip.Prefix // oldest first
 	for range 2000 {
 		ip := randomAddress()
-
-		want := false
-		for _, prefix := range blocked {
-			want = want || prefix.Contains(ip)
-		}
-		if _, got := l.FindAddress(ip); got != want {
-			t.Fatalf("%s in %v: got %t", ip, blocked, got)
+		want := slices.ContainsFunc(blocked, func(prefix netip.Prefix) bool { return prefix.Contains(ip) })
+		if _, got := list.FindAddress(ip); got != want {
+			t.Fatalf("%s in %v: got %t, want %t", ip, blocked, got, want)
 		}
 
+		// Block a network of 1 to 128 addresses around it.
 		prefix := testutil.Must(ip.Prefix(ip.BitLen() - random.IntN(8)))
-		if l.Find(Subject{Network: prefix}) == nil {
+		if list.Find(Subject{Network: prefix}) == nil {
 			blocked = append(blocked, prefix)
 		}
-		set(l, Subject{Network: prefix}, time.Hour)
+		setException(list, Subject{Network: prefix}, time.Hour)
 
+		// Keep only the newest blocks, so that some addresses are free.
 		if len(blocked) > 8 {
-			if _, _, err := l.Delete(Subject{Network: blocked[0]}); err != nil {
+			if _, _, err := list.Delete(Subject{Network: blocked[0]}); err != nil {
 				t.Fatal(err)
 			}
 			blocked = blocked[1:]
@@ -90,34 +98,38 @@ func TestFindAddressAgreesWithALinearSearch(t *testing.T) {
 	}
 }
 
-func TestFieldsOfLaterReleases(t *testing.T) {
+// A later release may append fields to an entry. One in the terms can be ignored. One in the subject makes a block
+// narrower than this release can tell, so applying it would block too much.
+func TestUnknownFieldIsIgnoredInTermsButNotInASubject(t *testing.T) {
 	t.Parallel()
-	l, clock := newTestList()
-	value := encodeTerms(Terms{Until: clock.Now().Add(time.Hour)})
+	list, clock := newTestList()
+	terms := encodeTerms(Terms{Until: clock.Now().Add(time.Hour)})
 
-	l.index(replicated.Entry{Key: encodeSubject(Subject{User: "ann"}), Value: append(value, "\x06reason"...)})
-	l.index(replicated.Entry{Key: encodeSubject(Subject{User: "bob"}) + "\x05route", Value: value})
+	// A field is its length, followed by its text.
+	list.index(replicated.Entry{Key: encodeSubject(Subject{User: "ann"}), Value: append(terms, "\x06reason"...)})
+	list.index(replicated.Entry{Key: encodeSubject(Subject{User: "bob"}) + "\x05route", Value: terms})
 
-	if got := l.Blocks(); len(got) != 1 || got[0].User != "ann" {
-		t.Errorf("got %v, want only ann, because bob's block is narrower than this release can tell", got)
+	if got := list.Blocks(); len(got) != 1 || got[0].User != "ann" {
+		t.Errorf("got %v, want only the block of ann", got)
 	}
 }
 
 func TestFullListStillReplacesAndDeletes(t *testing.T) {
 	t.Parallel()
-	l, clock := newTestList()
+	list, clock := newTestList()
 	for i := range MaxEntries {
-		set(l, Subject{User: fmt.Sprint(i)}, time.Hour)
+		setException(list, Subject{User: fmt.Sprint(i)}, time.Hour)
 	}
+	terms := Terms{Until: clock.Now().Add(2 * time.Hour), By: "operator"}
 
-	_, err := l.Set(Exception{Subject{User: "new"}, Terms{Until: clock.Now().Add(time.Hour)}})
-	if !errors.Is(err, ErrTooMany) {
-		t.Errorf("got %v, want %v", err, ErrTooMany)
+	if _, err := list.Set(Exception{Subject{User: "new"}, terms}); !errors.Is(err, ErrTooMany) {
+		t.Errorf("adding: got %v, want %v", err, ErrTooMany)
 	}
-
-	set(l, Subject{User: "0"}, 2*time.Hour)
-	if _, _, err := l.Delete(Subject{User: "1"}); err != nil {
-		t.Error(err)
+	if _, err := list.Set(Exception{Subject{User: "0"}, terms}); err != nil {
+		t.Errorf("replacing: %v", err)
+	}
+	if _, _, err := list.Delete(Subject{User: "1"}); err != nil {
+		t.Errorf("deleting: %v", err)
 	}
 }
 
@@ -134,19 +146,20 @@ func BenchmarkFullList(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			before := heapBytes()
 
-			var l *List
+			var list *List
 			for b.Loop() {
-				l, _ = newTestList()
+				list, _ = newTestList()
 				for i := range MaxEntries {
-					set(l, subject(i), time.Hour)
+					setException(list, subject(i), time.Hour)
 				}
 			}
 
 			b.ReportMetric((heapBytes()-before)/(1<<20), "MiB")
-			runtime.KeepAlive(l)
+			runtime.KeepAlive(list)
 		})
 	}
+
 	f("addresses", func(i int) Subject { return network(fmt.Sprintf("2001:db8:%x:%x::/64", i>>8, i&255)) })
-	f("users", func(i int) Subject { return Subject{User: fmt.Sprintf("%036d", i)} })
+	f("users", func(i int) Subject { return Subject{User: fmt.Sprintf("%036d", i)} }) // as long as a UUID
 	f("overrides", func(i int) Subject { return Subject{Limit: "calls", Key: fmt.Sprintf("%036d", i)} })
 }
