@@ -1,7 +1,6 @@
 package redisclient
 
 import (
-	"context"
 	"slices"
 	"sync"
 	"testing"
@@ -12,45 +11,48 @@ func TestBatcherSendsPendingCallsTogether(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
-		var sizes []int
-		hold := make(chan struct{})
-		b := NewBatcher(func(batch []int) {
+		var batchSizes []int
+		redisReplies := make(chan struct{})
+		batcher := NewBatcher(func(batch []int) {
 			mu.Lock()
-			sizes = append(sizes, len(batch))
+			batchSizes = append(batchSizes, len(batch))
 			mu.Unlock()
-			<-hold
+			<-redisReplies
 		})
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		go b.Run(ctx)
-		add := func(n int) {
-			for i := range n {
-				b.Add(i)
-			}
+		go batcher.Run(t.Context())
+
+		// Each of the four workers sends a single call at once, and then waits for Redis.
+		for call := range MinConns {
+			batcher.Add(call)
 			synctest.Wait()
 		}
-		for range MinConns {
-			add(1) // keeps one worker busy
+
+		// Meanwhile, more calls arrive than fit into one batch.
+		for call := range MaxBatch + 3 {
+			batcher.Add(call)
 		}
-		add(MaxBatch + 3)
-		close(hold)
 		synctest.Wait()
-		slices.Sort(sizes)
-		if !slices.Equal(sizes, []int{1, 1, 1, 1, 3, MaxBatch}) {
-			t.Errorf("sent batches of %v", sizes)
+		close(redisReplies)
+		synctest.Wait()
+
+		slices.Sort(batchSizes)
+		if want := []int{1, 1, 1, 1, 3, MaxBatch}; !slices.Equal(batchSizes, want) {
+			t.Errorf("sent batches of %v, want %v", batchSizes, want)
 		}
 	})
 }
 
 func TestBatcherIsBounded(t *testing.T) {
 	t.Parallel()
-	b := NewBatcher(func([]int) {})
-	for range maxPending {
-		if !b.Add(0) {
-			t.Fatal("too many are pending")
+	batcher := NewBatcher(func([]int) {}) // does not run, so all calls stay pending
+
+	for call := range maxPending {
+		if !batcher.Add(call) {
+			t.Fatalf("call %d is refused, want room for %d", call+1, maxPending)
 		}
 	}
-	if b.Add(0) {
-		t.Error("more than the maximum are pending")
+
+	if batcher.Add(maxPending) {
+		t.Errorf("more than %d calls are pending", maxPending)
 	}
 }

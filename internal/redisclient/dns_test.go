@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"net"
 	"net/netip"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,11 +16,25 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// This test uses the network and the real time, because the client holds a mutex while it asks the sentinels.
-func TestClientWithSlowDNS(t *testing.T) {
+// startClientWithDNS returns a client that resolves all names with lookUp, and is closed when the test ends.
+func startClientWithDNS(
+	t *testing.T, config Config, lookUp func(context.Context, string) ([]netip.Addr, error),
+) *Client {
+	t.Helper()
+	client, err := newClient(config, nil, lookUp, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { client.Close() })
+	return client
+}
+
+// A lookup that takes longer than every timeout must go on in the background, or the client would never connect. This
+// test uses the network and the real time, because the client holds a mutex while it asks the sentinels.
+func TestClientConnectsWithSlowDNS(t *testing.T) {
 	t.Parallel()
-	lookUp := func(ctx context.Context, _ string) ([]netip.Addr, error) {
-		if !deadline.Sleep(ctx, time.Second) { // longer than every timeout of the client
+	lookUpSlowly := func(ctx context.Context, _ string) ([]netip.Addr, error) {
+		if !deadline.Sleep(ctx, time.Second) {
 			return nil, ctx.Err()
 		}
 		return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
@@ -30,22 +43,16 @@ func TestClientWithSlowDNS(t *testing.T) {
 	for _, mode := range []string{ModeStandalone, ModeSentinel, ModeCluster} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
-			cfg := DefaultConfig()
-			cfg.Mode = mode
-			cfg.Addrs = []string{"redis.test:" + miniredis.RunT(t).Port()}
-
+			redisAddr := "redis.test:" + miniredis.RunT(t).Port()
+			config := DefaultConfig()
+			config.Mode = mode
+			config.Addrs = []string{redisAddr}
 			if mode == ModeSentinel {
-				s := &sentinel{master: cfg.Addrs[0], awake: make(chan struct{})}
-				close(s.awake)
-				cfg.MasterName = "main"
-				cfg.Addrs = []string{strings.Replace(listen(t, s.serve), "127.0.0.1", "sentinel.test", 1)}
+				config.MasterName = "main"
+				config.Addrs = []string{startSentinel(t, redisAddr).namedAddr()}
 			}
 
-			client, err := newClient(cfg, nil, lookUp, nil)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer client.Close()
+			client := startClientWithDNS(t, config, lookUpSlowly)
 
 			testutil.Eventually(t, "Redis responds", func() bool {
 				ctx, cancel := context.WithTimeout(t.Context(), client.SetupTimeout)
@@ -56,41 +63,34 @@ func TestClientWithSlowDNS(t *testing.T) {
 	}
 }
 
+// A client that has resolved a name once keeps using that address while lookups fail.
 func TestClientConnectsWhileDNSIsDown(t *testing.T) {
 	t.Parallel()
-	f := func(name string, cfg Config) {
+	f := func(name string, config Config) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			var isDown atomic.Bool
-			client, err := newClient(cfg, nil, func(_ context.Context, host string) ([]netip.Addr, error) {
-				if isDown.Load() {
+			var isDNSDown atomic.Bool
+			client := startClientWithDNS(t, config, func(_ context.Context, host string) ([]netip.Addr, error) {
+				if isDNSDown.Load() {
 					return nil, &net.DNSError{Name: host, Err: "server misbehaving"}
 				}
 				return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
-			}, nil)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer client.Close()
-
-			// A command would reuse an open connection, so call the dialer of the connection pool.
-			var dial DialFunc
-			switch inner := client.UniversalClient.(type) {
-			case *redis.Client:
-				dial = inner.Options().Dialer
-			case *redis.ClusterClient:
-				dial = inner.Options().Dialer
-			}
-
-			for _, down := range []bool{false, true, true} {
-				isDown.Store(down)
-				conn, err := dial(t.Context(), "tcp", cfg.Addrs[0])
+			})
+			expectNewConnection := func(when string) {
+				t.Helper()
+				conn, err := dialerOf(client)(t.Context(), "tcp", config.Addrs[0])
 				if err != nil {
-					t.Fatalf("DNS is down: %t, got %v, want a connection", down, err)
+					t.Fatalf("%s: got %v, want a connection", when, err)
 				}
 				conn.Close()
 			}
+			expectNewConnection("while DNS works")
+
+			isDNSDown.Store(true)
+
+			expectNewConnection("while DNS is down")
+			expectNewConnection("while DNS is still down")
 		})
 	}
 
@@ -103,27 +103,27 @@ func TestClientConnectsWhileDNSIsDown(t *testing.T) {
 	cluster.Mode = ModeCluster
 	f("cluster", cluster)
 
-	s := &sentinel{master: standalone.Addrs[0], awake: make(chan struct{})}
-	close(s.awake)
 	failover := standalone
 	failover.Mode = ModeSentinel
 	failover.MasterName = "main"
-	failover.Addrs = []string{strings.Replace(listen(t, s.serve), "127.0.0.1", "sentinel.test", 1)}
+	failover.Addrs = []string{startSentinel(t, standalone.Addrs[0]).namedAddr()}
 	f("sentinel", failover)
 
 	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "redis.test")
-	cert, err := tls.LoadX509KeyPair(certFile, keyFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	server, err := miniredis.RunTLS(&tls.Config{Certificates: []tls.Certificate{cert}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(server.Close)
+	certificate := testutil.Must(tls.LoadX509KeyPair(certFile, keyFile))
+	tlsRedis := testutil.Must(miniredis.RunTLS(&tls.Config{Certificates: []tls.Certificate{certificate}}))
+	t.Cleanup(tlsRedis.Close)
 
 	encrypted := standalone
-	encrypted.Addrs = []string{"redis.test:" + server.Port()}
+	encrypted.Addrs = []string{"redis.test:" + tlsRedis.Port()}
 	encrypted.TLS = TLSConfig{Enabled: true, CAFile: certFile}
 	f("TLS", encrypted)
+}
+
+// dialerOf returns the dialer of a client's connection pool. Unlike a command, it never reuses an open connection.
+func dialerOf(client *Client) DialFunc {
+	if cluster, isCluster := client.UniversalClient.(*redis.ClusterClient); isCluster {
+		return cluster.Options().Dialer
+	}
+	return client.UniversalClient.(*redis.Client).Options().Dialer
 }

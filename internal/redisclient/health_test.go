@@ -14,265 +14,355 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
-
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 var errBroken = errors.New("connection refused")
 
+// testTimeout is the timeout of a call in the tests of the breaker.
 const testTimeout = 10 * time.Millisecond
 
-// watched is a Health that counts the calls to its watcher. It must be used in a synctest bubble.
-type watched struct {
+// testBreaker is a [Health] without a real Redis. It is also its own [Watcher], and counts the calls to it.
+type testBreaker struct {
 	*Health
-	downs, prepares, recoveries atomic.Int64
+	outages, preparations, recoveries atomic.Int64
 }
 
-func (w *watched) RedisDown(error)               { w.downs.Add(1) }
-func (w *watched) Prepare(context.Context) error { w.prepares.Add(1); return nil }
-func (w *watched) Sync(_ context.Context, event Event) {
+func (b *testBreaker) RedisDown(error) { b.outages.Add(1) }
+
+func (b *testBreaker) Prepare(context.Context) error {
+	b.preparations.Add(1)
+	return nil
+}
+
+func (b *testBreaker) Sync(_ context.Context, event Event) {
 	if event == Recovered {
-		w.recoveries.Add(1)
+		b.recoveries.Add(1)
 	}
 }
 
-func newWatched(random func() float64, probe func() error) *watched {
+// breakerOptions configure a [testBreaker].
+type breakerOptions struct {
+	probe  func() error   // the result of each probe; by default, all succeed
+	jitter func() float64 // picks a backoff from the shortest (0) to the longest (1); by default, at random
+}
+
+// newTestBreaker returns a closed breaker. It must be used in a synctest bubble.
+func newTestBreaker(options breakerOptions) *testBreaker {
 	start := time.Now()
 	now := func() int64 { return int64(time.Since(start)) + 1 }
+
 	client := &Client{Timeout: testTimeout}
 	client.connectAgain = func() redis.UniversalClient {
 		closed := redis.NewRing(&redis.RingOptions{})
 		_ = closed.Close()
 		return closed
 	}
-	w := &watched{Health: NewHealth(client, HealthOptions{Now: now, Rand: random})}
-	w.probe = func(context.Context) (bool, error) { return false, probe() }
-	w.Watch(w)
-	return w
+
+	breaker := &testBreaker{Health: NewHealth(client, HealthOptions{Now: now, Rand: options.jitter})}
+	breaker.probe = func(context.Context) (lostData bool, err error) {
+		if options.probe == nil {
+			return false, nil
+		}
+		return false, options.probe()
+	}
+	breaker.Watch(breaker)
+	return breaker
 }
 
-func (w *watched) fail(n int, err error) {
+// failCalls reports n failed calls at the same moment.
+func (b *testBreaker) failCalls(n int, err error) {
 	for range n {
-		w.Report(err)
+		b.Report(err)
 	}
 }
 
-func always(n float64) func() float64 { return func() float64 { return n } }
-func works() error                    { return nil }
+// longestBackoff is a jitter with which the breaker waits for 250 ms, 500 ms, 1 s and so on, up to 5 s.
+func longestBackoff() float64 { return 1 }
 
-func TestBreakerOpens(t *testing.T) {
+func TestBreakerOpensAfterFiveFailuresInARow(t *testing.T) {
 	t.Parallel()
-	stalls := func(n int) func(*watched) {
-		return func(w *watched) {
-			for range n {
-				w.fail(20, ErrLate)
-				time.Sleep(testTimeout)
-			}
+
+	// One stall makes all calls in progress time out, so they count as one failure.
+	stall := func(breaker *testBreaker, times int) {
+		for range times {
+			breaker.failCalls(20, ErrLate)
+			time.Sleep(testTimeout)
 		}
 	}
-	for _, c := range []struct {
-		name  string
-		downs int64
-		play  func(*watched)
+
+	tests := []struct {
+		name        string
+		calls       func(*testBreaker)
+		wantOutages int64
 	}{
-		{name: "4 in a row", downs: 0, play: func(w *watched) { w.fail(4, errBroken) }},
-		{name: "5 in a row", downs: 1, play: func(w *watched) { w.fail(5, errBroken) }},
-		{name: "many more", downs: 1, play: func(w *watched) { w.fail(50, errBroken) }},
+		{name: "4 in a row", calls: func(b *testBreaker) { b.failCalls(4, errBroken) }, wantOutages: 0},
+		{name: "5 in a row", calls: func(b *testBreaker) { b.failCalls(5, errBroken) }, wantOutages: 1},
+		{name: "many more", calls: func(b *testBreaker) { b.failCalls(50, errBroken) }, wantOutages: 1},
+		{name: "4 stalls", calls: func(b *testBreaker) { stall(b, 4) }, wantOutages: 0},
+		{name: "5 stalls", calls: func(b *testBreaker) { stall(b, 5) }, wantOutages: 1},
 		{
-			name:  "a success between",
-			downs: 0,
-			play: func(w *watched) {
-				w.fail(4, errBroken)
-				w.Report(nil)
-				w.fail(4, errBroken)
+			name: "a success between",
+			calls: func(b *testBreaker) {
+				b.failCalls(4, errBroken)
+				b.Report(nil)
+				b.failCalls(4, errBroken)
 			},
+			wantOutages: 0,
 		},
-		{name: "4 stalls with many timeouts each", downs: 0, play: stalls(4)},
-		{name: "5 stalls", downs: 1, play: stalls(5)},
-	} {
-		t.Run(c.name, func(t *testing.T) {
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				w := newWatched(nil, works)
-				c.play(w)
-				if w.downs.Load() != c.downs || w.IsAvailable() != (c.downs == 0) {
-					t.Errorf("%d outages, available %t; want %d", w.downs.Load(), w.IsAvailable(), c.downs)
+				breaker := newTestBreaker(breakerOptions{})
+
+				test.calls(breaker)
+
+				if got := breaker.outages.Load(); got != test.wantOutages {
+					t.Errorf("%d outages, want %d", got, test.wantOutages)
+				}
+				if got, want := breaker.IsAvailable(), test.wantOutages == 0; got != want {
+					t.Errorf("available is %t, want %t", got, want)
 				}
 			})
 		})
 	}
 }
 
-func TestBreakerBacksOff(t *testing.T) {
+func TestBackoffGrowsUntilRedisStaysAvailable(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWatched(always(0.5), works)
-		expect := func(all ...time.Duration) {
+		const ms = time.Millisecond
+		breaker := newTestBreaker(breakerOptions{jitter: func() float64 { return 0.5 }})
+		expectBackoff := func(want time.Duration) {
 			t.Helper()
-			for _, ms := range all {
-				if got := w.nextBackoff(); got != ms*time.Millisecond {
-					t.Errorf("got %s, want %d ms", got, ms)
-				}
+			if got := breaker.nextBackoff(); got != want {
+				t.Errorf("the backoff is %s, want %s", got, want)
 			}
 		}
-		expect(250, 375, 625, 1125, 2125, 2625, 2625) // the backoff is capped at 5 s
-		w.Recover(t.Context())
+
+		// Each backoff is halfway between 250 ms and a bound that doubles from 250 ms up to 5 s.
+		bounds := []time.Duration{250 * ms, 500 * ms, 1000 * ms, 2000 * ms, 4000 * ms, 5000 * ms, 5000 * ms}
+		for _, bound := range bounds {
+			expectBackoff((250*ms + bound) / 2)
+		}
+
+		// If Redis fails again after only a second, the backoff stays long.
+		breaker.Recover(t.Context())
 		time.Sleep(time.Second)
-		w.fail(5, errBroken)
-		expect(2625) // Redis was available for one second only
-		w.Recover(t.Context())
+		breaker.failCalls(FailuresToOpen, errBroken)
+		expectBackoff((250*ms + 5000*ms) / 2)
+
+		// After more than 5 s, it starts over.
+		breaker.Recover(t.Context())
 		time.Sleep(6 * time.Second)
-		w.fail(5, errBroken)
-		expect(250)
+		breaker.failCalls(FailuresToOpen, errBroken)
+		expectBackoff(250 * ms)
 	})
 }
 
-// Two successful probes are not enough: the third fails twice.
+// Each attempt to recover sends up to three probes. Two successful ones are not enough.
 func TestThreeProbesCloseTheBreaker(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var probes atomic.Int64
-		probes.Store(-1) // one is sent at the start
-		w := newWatched(always(1), func() error {
-			if n := probes.Add(1); n == 3 || n == 6 {
+		probes.Store(-1) // the probe at the start does not count
+		breaker := newTestBreaker(breakerOptions{jitter: longestBackoff, probe: func() error {
+			if n := probes.Add(1); n == 3 || n == 6 { // the last one of the first two attempts
 				return errBroken
 			}
 			return nil
-		})
-		go w.Run(t.Context())
+		}})
+		go breaker.Run(t.Context())
 		synctest.Wait()
-		w.fail(5, errBroken)
-		time.Sleep(250*time.Millisecond + 500*time.Millisecond + time.Second - 1)
+
+		breaker.failCalls(FailuresToOpen, errBroken)
+		const untilThirdAttempt = (250 + 500 + 1000) * time.Millisecond
+		time.Sleep(untilThirdAttempt - time.Nanosecond)
 		synctest.Wait()
-		if w.IsAvailable() || probes.Load() != 6 {
-			t.Errorf("available %t after %d probes, want not after 6", w.IsAvailable(), probes.Load())
+		if breaker.IsAvailable() || probes.Load() != 6 {
+			t.Errorf("available is %t after %d probes, want false after 6", breaker.IsAvailable(), probes.Load())
 		}
+
 		time.Sleep(time.Nanosecond)
 		synctest.Wait()
-		if !w.IsAvailable() || probes.Load() != 9 || w.recoveries.Load() != 1 || w.prepares.Load() != 2 {
-			t.Errorf("available %t, %d probes, %d recoveries, %d preparations; want true, 9, 1, 2",
-				w.IsAvailable(), probes.Load(), w.recoveries.Load(), w.prepares.Load())
+		if !breaker.IsAvailable() || probes.Load() != 9 {
+			t.Errorf("available is %t after %d probes, want true after 9", breaker.IsAvailable(), probes.Load())
+		}
+		if got := breaker.recoveries.Load(); got != 1 {
+			t.Errorf("the watcher was told of %d recoveries, want 1", got)
+		}
+		if got := breaker.preparations.Load(); got != 2 {
+			t.Errorf("the watcher was prepared %d times, want at the start and before the breaker closes", got)
 		}
 	})
 }
 
-// A node probes early when a peer reconnects to Redis, but not when a peer loses it. It always waits for the minimum
-// backoff. On its own, it probes 250, 750, 1750, 3750, 7750 and 12750 ms after the outage has begun.
+// On its own, a node probes 250, 750, 1750, 3750, 7750 and 12750 ms after an outage has begun. But it looks at its
+// peers every 100 ms, and probes early if one has reconnected to Redis.
 func TestBackoffEndsWhenPeersRecover(t *testing.T) {
 	t.Parallel()
 	const ms = time.Millisecond
-	const peersBefore = 2 // peers without Redis
 	errDial := &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 
-	type testCase struct {
-		changeAt   time.Duration // when the number of peers without Redis changes
-		peersAfter int
-		err        error         // of the probes
-		worksAt    time.Duration // when the probes begin to succeed
-		want       time.Duration // when the breaker closes
+	tests := []struct {
+		name         string
+		peerChange   int // in the number of peers without Redis, which is 2 at first
+		peerChangeAt time.Duration
+		probeErr     error
+		redisBackAt  time.Duration
+
+		wantClosedAt time.Duration
+	}{
+		{
+			name:         "no peer reconnects",
+			probeErr:     errDial,
+			redisBackAt:  9000 * ms,
+			wantClosedAt: 12750 * ms,
+		},
+		{
+			name:         "a peer loses Redis",
+			peerChange:   +1,
+			peerChangeAt: 9050 * ms,
+			probeErr:     errDial,
+			redisBackAt:  9000 * ms,
+			wantClosedAt: 12750 * ms,
+		},
+		{
+			name:         "a peer reconnects",
+			peerChange:   -1,
+			peerChangeAt: 9050 * ms,
+			probeErr:     ErrLate,
+			redisBackAt:  9000 * ms,
+			wantClosedAt: 9100 * ms,
+		},
+		{
+			name:         "probes are still at least 250 ms apart",
+			peerChange:   -1,
+			peerChangeAt: 7850 * ms,
+			probeErr:     ErrLate,
+			redisBackAt:  7800 * ms,
+			wantClosedAt: (7750 + 250) * ms,
+		},
+		{
+			name:         "a failed dial is repeated every 250 ms",
+			peerChange:   -1,
+			peerChangeAt: 9050 * ms,
+			probeErr:     errDial,
+			redisBackAt:  10000 * ms,
+			wantClosedAt: (9100 + 4*250) * ms,
+		},
+		{
+			name:         "after two seconds of failed dials, the backoff of 5 s applies again",
+			peerChange:   -1,
+			peerChangeAt: 9050 * ms,
+			probeErr:     errDial,
+			redisBackAt:  11000 * ms,
+			wantClosedAt: (9100 + 7*250 + 5000) * ms,
+		},
+		{
+			name:         "repeated dials do not lengthen the backoff of 1 s",
+			peerChange:   -1,
+			peerChangeAt: 550 * ms,
+			probeErr:     errDial,
+			redisBackAt:  3000 * ms,
+			wantClosedAt: (600 + 7*250 + 1000) * ms,
+		},
+		{
+			name:         "a late probe is not repeated",
+			peerChange:   -1,
+			peerChangeAt: 9050 * ms,
+			probeErr:     ErrLate,
+			redisBackAt:  10000 * ms,
+			wantClosedAt: (9100 + 5000) * ms,
+		},
 	}
-	f := func(name string, tc testCase) {
-		t.Helper()
-		t.Run(name, func(t *testing.T) {
-			t.Helper()
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				start := time.Now()
-				w := newWatched(always(1), func() error {
-					if time.Since(start) < tc.worksAt {
-						return tc.err
+				breaker := newTestBreaker(breakerOptions{jitter: longestBackoff, probe: func() error {
+					if time.Since(start) < test.redisBackAt {
+						return test.probeErr
 					}
 					return nil
-				})
-				w.MembersWithoutRedis = func() int {
-					if time.Since(start) < tc.changeAt {
-						return peersBefore
+				}})
+				breaker.MembersWithoutRedis = func() int {
+					if time.Since(start) < test.peerChangeAt {
+						return 2
 					}
-					return tc.peersAfter
+					return 2 + test.peerChange
 				}
 
-				go w.Run(t.Context())
-				w.fail(FailuresToOpen, errBroken)
-				for !w.IsAvailable() && time.Since(start) < time.Minute {
+				go breaker.Run(t.Context())
+				breaker.failCalls(FailuresToOpen, errBroken)
+				for !breaker.IsAvailable() && time.Since(start) < time.Minute {
 					time.Sleep(50 * ms)
 					synctest.Wait()
 				}
 
-				if got := time.Since(start); got != tc.want {
-					t.Errorf("the breaker closed after %s, want %s", got, tc.want)
+				if got := time.Since(start); got != test.wantClosedAt {
+					t.Errorf("the breaker closed after %s, want %s", got, test.wantClosedAt)
 				}
 			})
 		})
 	}
-
-	f("no peer reconnects",
-		testCase{peersAfter: 2, err: errDial, worksAt: 9000 * ms, want: 12750 * ms})
-	f("a peer loses Redis",
-		testCase{changeAt: 9050 * ms, peersAfter: 3, err: errDial, worksAt: 9000 * ms, want: 12750 * ms})
-	f("a peer reconnects",
-		testCase{changeAt: 9050 * ms, peersAfter: 1, err: ErrLate, worksAt: 9000 * ms, want: 9100 * ms})
-	f("a peer reconnects during the minimum backoff",
-		testCase{changeAt: 7850 * ms, peersAfter: 1, err: ErrLate, worksAt: 7800 * ms, want: 8000 * ms})
-	f("a failed dial is repeated",
-		testCase{changeAt: 9050 * ms, peersAfter: 1, err: errDial, worksAt: 10000 * ms, want: 10100 * ms})
-	f("a failed dial is repeated for two seconds only",
-		testCase{changeAt: 9050 * ms, peersAfter: 1, err: errDial, worksAt: 11000 * ms, want: 15850 * ms})
-	f("repeated dials do not lengthen the backoff",
-		testCase{changeAt: 550 * ms, peersAfter: 1, err: errDial, worksAt: 3000 * ms, want: 3350 * ms})
-	f("a late probe is not repeated",
-		testCase{changeAt: 9050 * ms, peersAfter: 1, err: ErrLate, worksAt: 10000 * ms, want: 14100 * ms})
 }
 
+// Without any requests, the probes open the breaker. A node sends one each second.
 func TestIdleNodeNoticesRedisOutage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newWatched(nil, func() error { return errBroken })
-		go w.Run(t.Context())
+		breaker := newTestBreaker(breakerOptions{probe: func() error { return errBroken }})
+
+		go breaker.Run(t.Context())
 		time.Sleep(FailuresToOpen * time.Second)
 		synctest.Wait()
-		if w.downs.Load() != 1 {
-			t.Errorf("%d outages after %d seconds without Redis, want one", w.downs.Load(), FailuresToOpen)
+
+		if got := breaker.outages.Load(); got != 1 {
+			t.Errorf("%d outages after %d seconds without Redis, want one", got, FailuresToOpen)
 		}
 	})
 }
 
-// The breaker does not flap if Redis fails half of the time.
+// If half of all calls and probes fail, the breaker opens again and again. But its backoff keeps that rare.
 func TestBreakerDoesNotFlap(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		half := func(rng *rand.Rand) func() error {
-			return func() error { return []error{nil, errBroken}[rng.IntN(2)] }
+		failHalfOfTheTime := func(random *rand.Rand) func() error {
+			return func() error { return []error{nil, errBroken}[random.IntN(2)] }
 		}
-		rng := rand.New(rand.NewPCG(5, 6))
-		call := half(rand.New(rand.NewPCG(7, 8)))
-		w := newWatched(rng.Float64, half(rng))
-		go w.Run(t.Context())
-		for range 60_000 { // one call per millisecond for a minute
+		random := rand.New(rand.NewPCG(5, 6))
+		breaker := newTestBreaker(breakerOptions{jitter: random.Float64, probe: failHalfOfTheTime(random)})
+		callRedis := failHalfOfTheTime(rand.New(rand.NewPCG(7, 8)))
+		go breaker.Run(t.Context())
+
+		for range time.Minute / time.Millisecond {
 			time.Sleep(time.Millisecond)
 			synctest.Wait()
-			if w.IsAvailable() {
-				w.Report(call())
+			if breaker.IsAvailable() {
+				breaker.Report(callRedis())
 			}
 		}
-		if n := w.downs.Load(); n < 2 || n > 60 {
-			t.Errorf("opened %d times in a minute, want some times, at most once a second", n)
+
+		if got := breaker.outages.Load(); got < 2 || got > 60 {
+			t.Errorf("opened %d times in a minute, want several times, but at most once a second", got)
 		}
 	})
 }
 
-func TestReasons(t *testing.T) {
+func TestErrorIsClassifiedAsTheReasonOfAnOutage(t *testing.T) {
 	t.Parallel()
 	f := func(err error, want string) {
 		t.Helper()
-		t.Run(testutil.CaseName(err), func(t *testing.T) {
-			t.Helper()
-			if got := reasonOf(err); got != want {
-				t.Errorf("%v: got %s, want %s", err, got, want)
-			}
-		})
+		if got := reasonOf(err); got != want {
+			t.Errorf("%v: got %s, want %s", err, got, want)
+		}
 	}
+
 	f(ErrLate, ReasonTimeout)
 	f(&net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}, ReasonTimeout)
 	f(&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, ReasonConnection)
 	f(io.EOF, ReasonConnection)
-	f(errors.Join(redis.Nil), ReasonError)
+	f(errors.Join(redis.Nil), ReasonError) // a wrapped reply of Redis
 }

@@ -15,7 +15,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestNonces(t *testing.T) {
+// Nodes tell by their nonces whether they use the same Redis. Redis holds a random value that is replaced every five
+// seconds, and each node remembers the last two.
+func TestNoncesOverlapOnlyOnTheSameRedis(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
@@ -23,87 +25,94 @@ func TestNonces(t *testing.T) {
 		defer running.Wait()
 		defer stop()
 
-		start := func(server *fakeredis.Server) *redisclient.Health {
-			now := func() int64 { return time.Now().UnixNano() }
-			node := redisclient.NewHealth(server.Connect(""), redisclient.HealthOptions{Now: now})
+		startNode := func(redis *fakeredis.Server) *redisclient.Health {
+			node := redisclient.NewHealth(redis.Connect(""), redisclient.HealthOptions{Now: nowInNanoseconds})
 			running.Go(func() { node.Run(ctx) })
 			time.Sleep(300 * time.Millisecond) // so that the nodes probe at different times
 			return node
 		}
+		redis, otherRedis := fakeredis.New(t), fakeredis.New(t)
+		linkOfB := redis.Link()
+		nodeA := startNode(redis)
+		nodeB := startNode(linkOfB)
+		stranger := startNode(otherRedis)
 
-		first, second := fakeredis.New(t), fakeredis.New(t)
-		link := first.Link()
-		a, b, elsewhere := start(first), start(link), start(second)
-
-		pass := func(d time.Duration) {
+		// passTime also checks that A and B never seem to use different servers.
+		passTime := func(d time.Duration) {
 			t.Helper()
 			const step = 100 * time.Millisecond
 			for range d / step {
 				time.Sleep(step)
 				synctest.Wait()
-				first.FastForward(step)
-				second.FastForward(step)
+				redis.FastForward(step) // expires keys
+				otherRedis.FastForward(step)
 
-				if a.Nonces().AreKnown() && b.Nonces().AreKnown() && !a.Nonces().Overlap(b.Nonces()) {
-					t.Fatalf("the nodes of one server have the nonces %q and %q", a.Nonces(), b.Nonces())
+				if a, b := nodeA.Nonces(), nodeB.Nonces(); a.AreKnown() && b.AreKnown() && !a.Overlap(b) {
+					t.Fatalf("the nodes of one server have the nonces %q and %q, want one in common", a, b)
 				}
 			}
 		}
 
-		pass(10 * time.Second)
-		if !a.Nonces().AreKnown() || !elsewhere.Nonces().AreKnown() || a.Nonces().Overlap(elsewhere.Nonces()) {
-			t.Errorf("the nodes of two servers have the nonces %q and %q", a.Nonces(), elsewhere.Nonces())
+		// After two lifetimes of a nonce, the node of the other server stands out.
+		passTime(10 * time.Second)
+		if a, other := nodeA.Nonces(), stranger.Nonces(); !a.AreKnown() || !other.AreKnown() || a.Overlap(other) {
+			t.Errorf("the nodes of two servers have the nonces %q and %q, want four different ones", a, other)
 		}
 
-		// Outages of many lengths, so that the node returns at each point in the life of a nonce.
-		for seconds := range time.Duration(20) {
-			old := b.Nonces()
-			link.Requests(fakeredis.Lose)
-			pass(seconds * time.Second)
-			link.Requests(nil)
+		// B has outages of 0 to 19 s, so that it returns at each point in the life of a nonce.
+		for outage := time.Duration(0); outage < 20*time.Second; outage += time.Second {
+			before := nodeB.Nonces()
+			linkOfB.Requests(fakeredis.Lose)
+			passTime(outage)
+			linkOfB.Requests(nil)
 
+			haveExpired := outage > 10*time.Second
 			for range 20 {
-				pass(time.Second)
-				if seconds > 10 && b.Nonces().AreKnown() && b.Nonces().Overlap(old) {
-					t.Fatalf("after an outage of %d s, the node reports a nonce from before it", seconds)
+				passTime(time.Second)
+				if got := nodeB.Nonces(); haveExpired && got.AreKnown() && got.Overlap(before) {
+					t.Fatalf("after an outage of %s, the node reports a nonce from before it", outage)
 				}
 			}
 
-			if !b.Nonces().AreKnown() {
-				t.Fatalf("after an outage of %d s, the nonces stay unknown", seconds)
+			if !nodeB.Nonces().AreKnown() {
+				t.Fatalf("after an outage of %s, the nonces stay unknown", outage)
 			}
 		}
 	})
 }
 
+func nowInNanoseconds() int64 { return time.Now().UnixNano() }
+
+// A proxy may lack a command that nonces need. That is worth one warning, but it is no outage.
 func TestRefusedNonceIsLogged(t *testing.T) {
 	t.Parallel()
-	f := func(name, refusedCommand string, wantLines int) {
+	f := func(name, refusedCommand string, wantWarnings int) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			t.Helper()
 			synctest.Test(t, func(t *testing.T) {
 				// The server gets a command that it does not know, as if its proxy lacked the real one.
-				server := fakeredis.New(t)
-				server.Requests(func(b []byte) ([]byte, bool) {
-					if bytes.Contains(b, []byte("probes:nonce")) {
-						b = bytes.Replace(b, []byte("\n"+refusedCommand+"\r"), []byte("\nxxx\r"), 1)
+				redis := fakeredis.New(t)
+				redis.Requests(func(request []byte) ([]byte, bool) {
+					if bytes.Contains(request, []byte("probes:nonce")) {
+						request = bytes.Replace(request, []byte("\n"+refusedCommand+"\r"), []byte("\nxxx\r"), 1)
 					}
-					return b, true
+					return request, true
 				})
-
 				var log testutil.Buffer
-				node := redisclient.NewHealth(server.Connect(""), redisclient.HealthOptions{
-					Now: func() int64 { return time.Now().UnixNano() },
-					Log: zerolog.New(&log),
-				})
+				options := redisclient.HealthOptions{Now: nowInNanoseconds, Log: zerolog.New(&log)}
+				node := redisclient.NewHealth(redis.Connect(""), options)
+
 				ctx, stop := context.WithTimeout(t.Context(), 30*time.Second)
 				defer stop()
 				node.Run(ctx)
 
 				got := log.Count("cannot check that all nodes use the same server", "lacks a command")
-				if got != wantLines || !node.IsAvailable() {
-					t.Errorf("got %d lines, want %d; Redis is available: %t\n%s", got, wantLines, node.IsAvailable(), &log)
+				if got != wantWarnings {
+					t.Errorf("got %d warnings, want %d:\n%s", got, wantWarnings, &log)
+				}
+				if !node.IsAvailable() {
+					t.Errorf("Redis counts as down:\n%s", &log)
 				}
 			})
 		})

@@ -6,52 +6,88 @@ import (
 	"time"
 )
 
-func TestRoundTrip(t *testing.T) {
+// The round trip is the median of the last five probes, and unknown after 10 s without a reply. Redis counts as slow
+// once that median has been above a quarter of the timeout for 15 s.
+func TestRoundTripIsTheMedianOfRecentProbes(t *testing.T) {
 	t.Parallel()
 	const ms = time.Millisecond
 
-	// probe adds one probe a second, whose durations repeat the pattern.
-	type probeFunc func(seconds int, pattern ...time.Duration)
-	f := func(name string, timeout time.Duration, play func(probeFunc), want RoundTrip) {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				var r roundTrips
-				play(func(seconds int, pattern ...time.Duration) {
-					for i := range seconds {
-						time.Sleep(time.Second)
-						r.add(pattern[i%len(pattern)], timeout)
-					}
-				})
+	// A phase has one probe a second, whose durations repeat a pattern. Without a pattern, Redis does not reply.
+	type phase struct {
+		seconds int
+		pattern []time.Duration
+	}
+	fast := phase{seconds: 10, pattern: []time.Duration{ms}}
+	slow := phase{seconds: 18, pattern: []time.Duration{40 * ms}} // 3 probes move the median, and 15 s follow
 
-				if got := r.get(); got != want {
-					t.Errorf("got %+v, want %+v", got, want)
+	tests := []struct {
+		name    string
+		timeout time.Duration
+		phases  []phase
+		want    RoundTrip
+	}{
+		{name: "no probe yet", timeout: 50 * ms, want: RoundTrip{}},
+		{name: "slow", timeout: 50 * ms, phases: []phase{fast, slow}, want: RoundTrip{Median: 40 * ms, IsSlow: true}},
+		{
+			name:    "distant, with a fitting timeout",
+			timeout: 200 * ms,
+			phases:  []phase{fast, slow},
+			want:    RoundTrip{Median: 40 * ms},
+		},
+		{
+			name:    "just below a quarter of the timeout",
+			timeout: 50 * ms,
+			phases:  []phase{{seconds: 60, pattern: []time.Duration{12 * ms}}},
+			want:    RoundTrip{Median: 12 * ms},
+		},
+		{
+			name:    "every third probe is slow",
+			timeout: 50 * ms,
+			phases:  []phase{{seconds: 60, pattern: []time.Duration{ms, 45 * ms, ms}}},
+			want:    RoundTrip{Median: ms},
+		},
+		{
+			name:    "slow for only 14 s",
+			timeout: 50 * ms,
+			phases:  []phase{{seconds: 14, pattern: []time.Duration{40 * ms}}},
+			want:    RoundTrip{Median: 40 * ms},
+		},
+		{
+			name:    "recovers",
+			timeout: 50 * ms,
+			phases:  []phase{fast, slow, {seconds: 3, pattern: []time.Duration{ms}}},
+			want:    RoundTrip{Median: ms},
+		},
+		{
+			name:    "stops replying",
+			timeout: 50 * ms,
+			phases:  []phase{fast, slow, {seconds: 11}},
+			want:    RoundTrip{},
+		},
+		{
+			name:    "starts afresh after an outage",
+			timeout: 50 * ms,
+			phases:  []phase{fast, slow, {seconds: 60}, {seconds: 1, pattern: []time.Duration{30 * ms}}},
+			want:    RoundTrip{Median: 30 * ms},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var probes roundTrips
+				for _, phase := range test.phases {
+					for i := range phase.seconds {
+						time.Sleep(time.Second)
+						if len(phase.pattern) > 0 {
+							probes.add(phase.pattern[i%len(phase.pattern)], test.timeout)
+						}
+					}
+				}
+
+				if got := probes.get(); got != test.want {
+					t.Errorf("got %+v, want %+v", got, test.want)
 				}
 			})
 		})
 	}
-	slowsDown := func(probe probeFunc) {
-		probe(10, ms)
-		probe(18, 40*ms)
-	}
-
-	f("no probe yet", 50*ms, func(probeFunc) {}, RoundTrip{})
-	f("slow", 50*ms, slowsDown, RoundTrip{Median: 40 * ms, IsSlow: true})
-	f("distant, with a fitting timeout", 200*ms, slowsDown, RoundTrip{Median: 40 * ms})
-	f("just below a quarter", 50*ms, func(probe probeFunc) { probe(60, 12*ms) }, RoundTrip{Median: 12 * ms})
-	f("pauses", 50*ms, func(probe probeFunc) { probe(60, ms, 45*ms, ms) }, RoundTrip{Median: ms})
-	f("slow for 14 s", 50*ms, func(probe probeFunc) { probe(14, 40*ms) }, RoundTrip{Median: 40 * ms})
-
-	f("recovers", 50*ms, func(probe probeFunc) {
-		slowsDown(probe)
-		probe(3, ms)
-	}, RoundTrip{Median: ms})
-	f("stops replying", 50*ms, func(probe probeFunc) {
-		slowsDown(probe)
-		time.Sleep(11 * time.Second)
-	}, RoundTrip{})
-	f("replies again after an outage", 50*ms, func(probe probeFunc) {
-		slowsDown(probe)
-		time.Sleep(time.Minute)
-		probe(1, 30*ms)
-	}, RoundTrip{Median: 30 * ms})
 }

@@ -13,24 +13,33 @@ type errorReply string
 func (e errorReply) Error() string { return string(e) }
 func (errorReply) RedisError()     {}
 
-func TestWasNotExecuted(t *testing.T) {
+// A call that has certainly not run can be charged again. For any other, that could charge it twice.
+func TestOnlyCertainRefusalsCountAsNotExecuted(t *testing.T) {
 	t.Parallel()
-	f := func(err error, want bool) {
-		t.Helper()
-		if got := WasNotExecuted(err); got != want {
-			t.Errorf("%v: got %t, want %t", err, got, want)
+
+	// The call was never sent, or Redis itself has refused it.
+	for _, err := range []error{
+		ErrNotSent,
+		&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED},
+		errorReply("OOM command not allowed when used memory > 'maxmemory'."),
+		errorReply("ERR Error running script (call to f_1): @user_script:9: -READONLY You can't write"),
+		errorReply("ERR The user executing the script can't run this command script: 1f, on @user_script:12."),
+		errorReply("ERR max number of clients reached"),
+	} {
+		if !WasNotExecuted(err) {
+			t.Errorf("%v: the call counts as perhaps executed, want not executed", err)
 		}
 	}
 
-	f(ErrNotSent, true)
-	f(&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, true)
-	f(errorReply("OOM command not allowed when used memory > 'maxmemory'."), true)
-	f(errorReply("ERR Error running script (call to f_1): @user_script:9: -READONLY You can't write"), true)
-	f(errorReply("ERR The user executing the script can't run this command script: 1f, on @user_script:12."), true)
-	f(errorReply("ERR max number of clients reached"), true)
-
-	f(io.EOF, false)
-	f(errorReply("ERR backend BUSY for too long"), false)
-	f(errorReply("upstream failure"), false)         // Envoy
-	f(errorReply("ERR Connection timed out"), false) // twemproxy
+	// The connection broke, or a proxy has given up on a call that it may have forwarded.
+	for _, err := range []error{
+		io.EOF,
+		errorReply("ERR backend BUSY for too long"),
+		errorReply("upstream failure"),         // Envoy
+		errorReply("ERR Connection timed out"), // twemproxy
+	} {
+		if WasNotExecuted(err) {
+			t.Errorf("%v: the call counts as not executed, want perhaps executed", err)
+		}
+	}
 }

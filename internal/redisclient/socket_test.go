@@ -1,6 +1,7 @@
 package redisclient
 
 import (
+	"crypto/tls"
 	"errors"
 	"io"
 	"net"
@@ -13,7 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// A server that does not read stands in for a partition: the calls wait in the send buffer of the client.
+// After a partition, the kernel would deliver the calls that are left in the send buffer of a closed connection, and
+// Redis would charge them long after the node has given up. So closing must reset the connection.
 func TestClosedConnectionDeliversNoMoreCalls(t *testing.T) {
 	t.Parallel()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -24,7 +26,8 @@ func TestClosedConnectionDeliversNoMoreCalls(t *testing.T) {
 
 	resolver := dns.NewResolver(dns.Options{Lookup: dns.System})
 	defer resolver.Close()
-	dial := safeDialer(new(net.Dialer).DialContext, resolver, new(atomic.Int64), nil, testutil.Timeout)
+	var noTLS *tls.Config
+	dial := safeDialer(new(net.Dialer).DialContext, resolver, new(atomic.Int64), noTLS, testutil.Timeout)
 	client, err := dial(t.Context(), "tcp", listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -35,6 +38,7 @@ func TestClosedConnectionDeliversNoMoreCalls(t *testing.T) {
 	}
 	defer server.Close()
 
+	// A server that does not read stands in for the partition. The client writes until all buffers are full.
 	calls := make([]byte, 16<<20)
 	_ = client.SetWriteDeadline(time.Now().Add(50 * time.Millisecond))
 	written, _ := client.Write(calls)
