@@ -6,57 +6,78 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
-// storeFromTheFuture encrypts an entry of a later release and puts it into the hash of node 0's key.
-func (c *testCluster) storeFromTheFuture(name, plain string) (hash string) {
-	key := c.nodes[0].group.options.Store.keyring.Keys()[0]
+// storeFromTheFuture stores a field named "later" in Redis, as a later release would: encrypted with the node's
+// cluster key, but with any plain text. It returns the name of the hash.
+func (n *testNode) storeFromTheFuture(plain string) (hash string) {
+	key := n.group.options.Store.keyring.Keys()[0]
 	hash = hashOf("", key)
-	f := redisclient.Field{Name: name, Version: strings.Repeat("0", 27) + "1"}
-	f.Value = key.Seal(nil, nil, []byte(plain), associatedData(hash, f))
-	if err := c.redis.Write(c.t.Context(), hash, []redisclient.Field{f}); err != nil {
-		c.t.Fatal(err)
+	field := redisclient.Field{Name: "later", Version: strings.Repeat("0", 27) + "1"}
+	field.Value = key.Seal(nil, nil, []byte(plain), associatedData(hash, field))
+
+	if err := n.cluster.redis.Write(n.cluster.t.Context(), hash, []redisclient.Field{field}); err != nil {
+		n.cluster.t.Fatal(err)
 	}
 	return hash
 }
 
+// An entry that a node can decrypt but not decode is from a later release. It stays in Redis, and must not make the
+// node read the whole hash again and again.
 func TestOnlyEntriesThatCannotBeDecryptedAreDeleted(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 1, withRedis, MapOptions{Capacity: 10})
-		hash := c.storeFromTheFuture("later", "\x02\xff")
-		forged := redisclient.Field{Name: "forged", Version: strings.Repeat("0", 28), Value: []byte("x")}
-		c.redis.hashes[hash][forged.Name] = forged
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newCluster(t, 1, MapOptions{Capacity: 10})
+		node, redis := cluster.nodes[0], cluster.redis
+		hash := node.storeFromTheFuture("\x02\xff") // cannot be decoded
+		redis.hashes[hash]["forged"] = redisclient.Field{
+			Name:    "forged",
+			Version: strings.Repeat("0", 28),
+			Value:   []byte("x"), // cannot be decrypted
+		}
+
 		for range 3 {
-			if err := c.reconcile(0); err != nil || !c.nodes[0].IsLoaded() {
-				t.Fatalf("got %v, and loaded is %t", err, c.nodes[0].IsLoaded())
+			if err := node.reconcile(); err != nil || !node.IsLoaded() {
+				t.Fatalf("got %v and loaded %t, want a loaded map", err, node.IsLoaded())
 			}
 		}
-		if got := slices.Collect(maps.Keys(c.redis.hashes[hash])); !slices.Equal(got, []string{"later"}) {
+
+		if got := slices.Collect(maps.Keys(redis.hashes[hash])); !slices.Equal(got, []string{"later"}) {
 			t.Errorf("Redis has %q, want only the entry of the later release", got)
 		}
-		if c.redis.scans != 1 {
-			t.Errorf("the hash was read %d times, although it has not changed", c.redis.scans)
+		if redis.scans != 1 {
+			t.Errorf("the hash was read %d times, want once", redis.scans)
 		}
 	})
 }
 
 // A copy without the field would have the same version, so no later release could replace it with the whole entry.
 func TestUnknownFieldsOfAnEntryArePassedOn(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 2, withRedis, MapOptions{Capacity: 10})
-		const entry = "\x01a\x011" + "\x00\x00\x01\x00" + "\x03new" // key and value; version and expiry; another field
-		hash := c.storeFromTheFuture("later", "\x02\x0c"+entry)
-		_ = c.reconcile(0)
-		c.redis.flush()
-		c.exchange(0, 1)
-		_ = c.reconcile(1)
-		c.expect("through a member", 1, "a:1")
-		key := c.nodes[1].group.options.Store.keyring.Keys()[0]
-		f := c.redis.hashes[hash][key.Hide(" a")]
-		if plain, err := key.Open(nil, nil, f.Value, associatedData(hash, f)); !bytes.HasSuffix(plain, []byte(entry)) {
-			t.Errorf("the member has stored %q (%v), want %q", plain, err, entry)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := newCluster(t, 2, MapOptions{Capacity: 10})
+		first, second, redis := cluster.nodes[0], cluster.nodes[1], cluster.redis
+		const entry = "\x01a" + "\x011" + // the key "a" and the value "1", each after its length
+			"\x00\x00\x01\x00" + // the version and the expiry
+			"\x03new" // a field that this release does not know
+		hash := first.storeFromTheFuture("\x02\x0c" + entry) // the header ends with the length of the entry
+
+		// The entry goes from Redis to the first node, on to the second, and back into an empty Redis.
+		_ = first.reconcile()
+		redis.loseData()
+		first.pushPull(second)
+		_ = second.reconcile()
+
+		second.expectEntries(entries{"a": "1"})
+
+		key := second.group.options.Store.keyring.Keys()[0]
+		field := redis.hashes[hash][key.Hide(" a")] // the map's name is empty
+		plain, err := key.Open(nil, nil, field.Value, associatedData(hash, field))
+		if !bytes.HasSuffix(plain, []byte(entry)) {
+			t.Errorf("the second node has stored %q (%v), want %q", plain, err, entry)
 		}
 	})
 }
