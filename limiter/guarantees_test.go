@@ -40,50 +40,64 @@ func TestClusterAdmitsLimit(t *testing.T) {
 		wantMaxScripts int     // a second, after the first one
 	}{
 		{
-			name:         "even", // each node renews its lease about every 50 ms
-			limit:        limiter.Limit{Rate: 1000, Capacity: 1000},
-			perSecond:    3000,
-			wantAdmitted: 6000, wantMinRatio: .985, wantMaxScripts: 66,
+			name:           "even", // each node renews its lease about every 50 ms
+			limit:          limiter.Limit{Rate: 1000, Capacity: 1000},
+			perSecond:      3000,
+			wantAdmitted:   6000,
+			wantMinRatio:   .985,
+			wantMaxScripts: 66,
 		},
 		{
-			name:         "skewed",
-			limit:        limiter.Limit{Rate: 1000, Capacity: 1000},
-			perSecond:    3000,
-			spread:       skewed(),
-			wantAdmitted: 6000, wantMinRatio: .985, wantMaxScripts: 66,
+			name:           "skewed",
+			limit:          limiter.Limit{Rate: 1000, Capacity: 1000},
+			perSecond:      3000,
+			spread:         skewed(),
+			wantAdmitted:   6000,
+			wantMinRatio:   .985,
+			wantMaxScripts: 66,
 		},
 		{
-			name:         "below the limit",
-			limit:        limiter.Limit{Rate: 1000, Capacity: 1000},
-			perSecond:    950,
-			spread:       skewed(),
-			wantAdmitted: 5 * 950, wantMinRatio: .985, wantMaxScripts: 66,
+			name:           "below the limit",
+			limit:          limiter.Limit{Rate: 1000, Capacity: 1000},
+			perSecond:      950,
+			spread:         skewed(),
+			wantAdmitted:   5 * 950,
+			wantMinRatio:   .985,
+			wantMaxScripts: 66,
 		},
 		{
-			name:         "small burst", // allows only small leases
-			limit:        limiter.Limit{Rate: 1000, Capacity: 100},
-			perSecond:    3000,
-			spread:       skewed(),
-			wantAdmitted: 5100, wantMinRatio: .985, wantMaxScripts: 200,
+			name:           "small burst", // allows only small leases
+			limit:          limiter.Limit{Rate: 1000, Capacity: 100},
+			perSecond:      3000,
+			spread:         skewed(),
+			wantAdmitted:   5100,
+			wantMinRatio:   .985,
+			wantMaxScripts: 200,
 		},
 		{
-			name:         "one address",
-			limit:        limiter.Limit{Scope: limiter.ScopeIP, Rate: 1000, Capacity: 1000},
-			perSecond:    3000,
-			wantAdmitted: 6000, wantMinRatio: .985, wantMaxScripts: 80,
+			name:           "one address",
+			limit:          limiter.Limit{Scope: limiter.ScopeIP, Rate: 1000, Capacity: 1000},
+			perSecond:      3000,
+			wantAdmitted:   6000,
+			wantMinRatio:   .985,
+			wantMaxScripts: 80,
 		},
 		{
-			name:         "strict", // has no leases
-			limit:        limiter.Limit{Rate: 100, Capacity: 100, Strict: true},
-			perSecond:    300,
-			spread:       skewed(),
-			wantAdmitted: 600, wantMinRatio: .99, wantMaxScripts: 300,
+			name:           "strict", // has no leases
+			limit:          limiter.Limit{Rate: 100, Capacity: 100, Strict: true},
+			perSecond:      300,
+			spread:         skewed(),
+			wantAdmitted:   600,
+			wantMinRatio:   .99,
+			wantMaxScripts: 300,
 		},
 		{
-			name:         "low rate", // each node asks for each token
-			limit:        limiter.Limit{Rate: 10, Capacity: 10},
-			perSecond:    200,
-			wantAdmitted: 60, wantMinRatio: .98, wantMaxScripts: 45,
+			name:           "low rate", // each node asks for each token
+			limit:          limiter.Limit{Rate: 10, Capacity: 10},
+			perSecond:      200,
+			wantAdmitted:   60,
+			wantMinRatio:   .98,
+			wantMaxScripts: 45,
 		},
 	}
 	for _, test := range tests {
