@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
@@ -118,6 +119,42 @@ func TestLoginsOpenTheBreakerOfAHangingRedis(t *testing.T) {
 		if node.health.IsAvailable() || node.health.Reason() != redisclient.ReasonTimeout {
 			t.Errorf("the breaker has the state %d and the reason %q, want open because of a timeout",
 				node.health.State(), node.health.Reason())
+		}
+	})
+}
+
+// Calls use several connections, so their replies can overtake each other. A reply that Redis has sent before a failure
+// was counted must not lower the debt, or it would lift the lockout on this node.
+func TestOutdatedReplyDoesNotEndALockout(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		redis := fakeredis.New(t)
+		node := startRedisNode(t, redis)
+		ann := tenPerHour("ann")
+		wrong := login{password: "wrong", outcome: Failed}
+		for range 9 {
+			_, _ = logIn(t, node.Lockout, ann, wrong)
+		}
+
+		// A request without credentials reads these 9 failures, but its reply is held back.
+		releaseReply := redis.HoldReplies()
+		defer releaseReply()
+		slowRequest, _ := node.Begin(ann, Request{})
+		defer slowRequest.End(Unjudged)
+		decision := make(chan limiter.Decision, 1)
+		go func() { decision <- slowRequest.Check() }()
+		synctest.Wait()
+
+		// The tenth failure overtakes it, and starts the lockout.
+		redis.Replies(nil)
+		_, _ = logIn(t, node.Lockout, ann, wrong)
+
+		releaseReply()
+
+		if got := <-decision; got.Allowed || got.Source != limiter.SourceRedis {
+			t.Errorf("the slow request got %+v, want a rejection after the reply of Redis", got)
+		}
+		if _, isLockedOut := node.Peek(func() Bucket { return ann }); !isLockedOut {
+			t.Error("the outdated reply has ended the lockout")
 		}
 	})
 }
