@@ -35,25 +35,25 @@ func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
 			}
 		}
 
-		// Nobody reads a response. Half of the viewer's requests have to wait.
-		for range 2 * maxResponses {
+		// Nobody reads a response. A user can have 4 at a time, so the viewer's other 4 requests have to wait.
+		for range 8 {
 			request("viewer")
 		}
-		expect("for one user", maxResponses)
+		expect("for one user", 4)
 
 		impatient := request("viewer")
 		synctest.Wait()
 		_ = impatient.Close() // gets no response
 
 		request("admin")
-		expect("with another user", maxResponses+1)
+		expect("with another user", 4+1)
 
 		// The unread responses time out after 45 s, and the waiting requests get theirs.
 		time.Sleep(time.Minute)
-		expect("after the timeout", 2*maxResponses+1)
+		expect("after the timeout", 8+1)
 
 		time.Sleep(time.Minute)
-		expect("at the end", 2*maxResponses+1)
+		expect("at the end", 8+1)
 	})
 }
 

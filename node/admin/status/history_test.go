@@ -40,7 +40,7 @@ func TestHistoryIsBounded(t *testing.T) {
 	if len(series.RPS) != historySeconds || len(series.P99MS) != historySeconds {
 		t.Fatalf("got series of %d and %d seconds, want %d", len(series.RPS), len(series.P99MS), historySeconds)
 	}
-	if series.RPS[0] != 1000-historySeconds || series.RPS[historySeconds-1] != 999 {
+	if series.RPS[0] != 1000-60 || series.RPS[historySeconds-1] != 999 {
 		t.Errorf("got the rates %v, want those of the last minute", series.RPS)
 	}
 }

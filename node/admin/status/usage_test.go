@@ -73,10 +73,11 @@ func TestRecentRequestsOfARoute(t *testing.T) {
 	advance(400, Responses{Requests: 100}, healthy)
 	advance(5, Responses{Requests: 100, Errors: 100}, failing)
 
-	if len(history) != chartSeconds {
-		t.Errorf("%d seconds are kept, want %d", len(history), chartSeconds)
+	if len(history) != 300 { // the five minutes of the chart
+		t.Errorf("%d seconds are kept, want 300", len(history))
 	}
-	if chart := history.chart(second); chart[0] != healthy || chart[chartPoints-1] != failing {
+	chart := history.chart(second) // 60 points of 5 s
+	if chart[0] != healthy || chart[59] != failing {
 		t.Errorf("the chart is %v, want it to begin with %v and end with %v", chart, healthy, failing)
 	}
 
