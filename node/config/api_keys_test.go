@@ -119,6 +119,7 @@ func TestInvalidAPIKeysFile(t *testing.T) {
 	writeFile(t, dir, "keys.yaml", twoKeys)
 	writeFile(t, dir, "empty.yaml", "")
 	writeFile(t, dir, "section.yaml", "routes: []\n")
+	// The empty lines move the keys away from line 2; see the last two cases.
 	writeFile(t, dir, "invalid.yaml", `
 
 

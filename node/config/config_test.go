@@ -409,7 +409,7 @@ func TestInvalidLimits(t *testing.T) {
 	f(`{rps: 5, per: hour}`, `.per: needs rate or quota, got "hour" without them`)
 	f(`{rps: 5, rate: 5}`, ".rate: must not be used together with rps, got both")
 	f(`{rate: -5, per: day}`, ".rate: must be at least 1, got -5")
-	f(`{rate: 6000001, per: minute}`, ".rate: must be at most 100000 per second, got 100000") // 60 times that, and 1
+	f(`{rate: 6000001, per: minute}`, ".rate: must be at most 100000 per second, got 100000") // 60 * 100000 + 1
 	f(`{}`, ".rps: must be at least 1, got 0")
 	f(`{quota: 5, per: day, burst: 2}`, ".burst: must not be used together with quota, got 2")
 	f(`{rps: 5, wait_ms: 600001}`, `.wait_ms: must be from 0 to 600000, got 600001`)
