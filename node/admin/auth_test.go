@@ -97,7 +97,7 @@ func TestSessionCookieIsProtected(t *testing.T) {
 }
 
 // A session is a cookie that each node with the same token accepts until it expires.
-func TestSessionIsValidOnEveryNodeUntilItExpires(t *testing.T) {
+func TestSession(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		port := start(t, adminToken)
