@@ -8,57 +8,70 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestDefaultOfRetryAfter(t *testing.T) {
+// Some providers send a 429 without saying when to come back.
+func TestOnlyStatus429HasADefaultRetryAfter(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
+	tests := []struct {
+		name       string
 		status     int
 		retryAfter string
 		want       time.Duration
+	}{
+		{name: "429 without the header", status: 429, want: 3 * time.Second},
+		{name: "429 that asks for no delay", status: 429, retryAfter: "0", want: 0},
+		{name: "503 without the header", status: 503, want: 0},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.retryAfter, tc.status), func(t *testing.T) {
-			t.Helper()
-			var h fasthttp.ResponseHeader
-			h.SetStatusCode(tc.status)
-			h.Set("Retry-After", tc.retryAfter)
-			if got := retryAfter(&h, time.Now()); got != tc.want {
-				t.Errorf("%d with %q: got %s, want %s", tc.status, tc.retryAfter, got, tc.want)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			var response fasthttp.ResponseHeader
+			response.SetStatusCode(test.status)
+			response.Set("Retry-After", test.retryAfter)
+
+			if got := retryAfter(&response, time.Now()); got != test.want {
+				t.Errorf("%d with %q: got %s, want %s", test.status, test.retryAfter, got, test.want)
 			}
 		})
 	}
-
-	f(testCase{status: 429, want: 3 * time.Second})
-	f(testCase{status: 429, retryAfter: "0", want: 0})
-	f(testCase{status: 503, want: 0})
 }
 
-func TestSetsCredential(t *testing.T) {
+// If the gateway sends one credential for all clients, they share an account at the upstream, and so its rate limit.
+func TestSetsCredentialFindsACredentialThatAllClientsShare(t *testing.T) {
 	t.Parallel()
 	type headers = map[string]secret.String
-
-	type testCase struct {
-		route    headers
-		upstream headers
-		want     bool
+	tests := []struct {
+		name         string
+		routeSets    headers
+		upstreamSets headers
+		want         bool
+	}{
+		{
+			name:         "a fixed key for the upstream",
+			upstreamSets: headers{"X-Api-Key": "a"},
+			want:         true,
+		},
+		{
+			name:         "a fixed credential for the route",
+			routeSets:    headers{"Authorization": "a"},
+			upstreamSets: headers{"X-Tenant": "b"},
+			want:         true,
+		},
+		{
+			name:         "the upstream replaces the credential of the route with the key of the client",
+			routeSets:    headers{"Authorization": "a"},
+			upstreamSets: headers{"authorization": "{header:X-Key}"},
+			want:         false,
+		},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.route, tc.upstream), func(t *testing.T) {
-			t.Helper()
-			routeRules := rewrite.Rules[secret.String]{Set: tc.route}
-			upstreamRules := rewrite.Rules[secret.String]{Set: tc.upstream}
-			if got := setsCredential(routeRules, upstreamRules); got != tc.want {
-				t.Errorf("%v and %v: got %t", tc.route, tc.upstream, got)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			routeRules := rewrite.Rules[secret.String]{Set: test.routeSets}
+			upstreamRules := rewrite.Rules[secret.String]{Set: test.upstreamSets}
+
+			if got := setsCredential(routeRules, upstreamRules); got != test.want {
+				t.Errorf("%v and %v: got %t, want %t", test.routeSets, test.upstreamSets, got, test.want)
 			}
 		})
 	}
-
-	f(testCase{upstream: headers{"X-Api-Key": "a"}, want: true})
-	f(testCase{route: headers{"Authorization": "a"}, upstream: headers{"X-Tenant": "b"}, want: true})
-	f(testCase{route: headers{"Authorization": "a"}, upstream: headers{"authorization": "{header:X-Key}"}, want: false})
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/dns"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 const (
@@ -20,164 +21,165 @@ const (
 	loopback6 = "[::1]:80"
 )
 
-// dualStack returns an upstream whose name has these addresses. Their circuit breakers open after this number of
-// failures.
-func dualStack(w *fakeNetwork, failures int, ips ...string) (*Proxy, *Forwarder) {
-	n := &names{}
-	n.set(nil, ips...)
-	b := newProxy(pool.Options{Dial: w.dial, Resolve: n.resolve})
-	u := b.Forwarder("", configFor("http://localhost", func(c *UpstreamConfig) {
-		c.Breaker.Failures = failures
-		c.Connections.SetDefaults() // the connections to a server that has stopped listening end within a pause
-	}))
-	synctest.Wait()
-	return b, u
+// newDualStackRoute returns a route to a name with these IPv4 and IPv6 addresses. It starts with the IPv4 addresses.
+// It must be called in a synctest bubble.
+func newDualStackRoute(network *fakeNetwork, ips []string, changes ...configChange) (*Proxy, *Forwarder) {
+	proxy := newProxy(pool.Options{Dial: network.dial, Resolve: newFakeDNS(ips...).resolve})
+	config := configFor("http://localhost", changes...)
+	config.Connections.SetDefaults() // the connections to a server that has stopped listening end within a pause
+	route := addRoute(proxy, config)
+	synctest.Wait() // for DNS
+	return proxy, route
 }
 
 // localhost has an IPv4 and an IPv6 address, and servers often listen on one of them only.
 func TestFamilyThatAcceptsConnectionsIsUsed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newFakeNetwork()
-		b, u := dualStack(w, 1, "127.0.0.1", "::1")
-		defer end(b)
+		network := newFakeNetwork()
+		proxy, route := newDualStackRoute(network, []string{"127.0.0.1", "::1"}, withBreakerFailures(1))
+		defer closeAndWait(proxy)
 
-		type step struct {
-			listening string
-			silent    string
-			want      string
-			wantTries int // for the first request
-		}
-		check := func(tc step) {
+		// The first request is refused at the old address and tries the new one, although the route has no retries.
+		// The other nine go straight to the new address.
+		checkRequestsMoveTo := func(want string) {
 			t.Helper()
-			w.set(tc.silent, 0)
-			w.set(tc.listening, 200)
+			wantTries := 2
 			for range 10 {
-				res, err := u.Forward(t.Context(), newExchange(t, request("POST", "/", "Content-Length: 0")))
-				if err != nil || res.Upstream != tc.want || res.Tries != tc.wantTries {
-					t.Errorf("a server on %s: got %+v, %v, want %s after %d tries",
-						tc.listening, res, err, tc.want, tc.wantTries)
+				result, err := route.Forward(t.Context(), newExchange(t, request("POST", "/", "Content-Length: 0")))
+				if err != nil || result.Upstream != want || result.Tries != wantTries {
+					t.Errorf("got %+v, %v, want %s after %d tries", result, err, want, wantTries)
 				}
-				tc.wantTries = 1
+				wantTries = 1
 			}
-			if got := addrsOf(u); got != tc.want {
-				t.Errorf("a server on %s: %s is in use", tc.listening, got)
-			}
-			time.Sleep(2 * dns.RefreshInterval) // the next lookups do not change it
+			checkBackends(t, route, want)
 		}
 
-		check(step{listening: loopback6, silent: loopback4, want: loopback6, wantTries: 2})
-		check(step{listening: loopback4, silent: loopback6, want: loopback4, wantTries: 2})
-		for _, s := range b.Breakers() {
-			if s.State != "closed" {
-				t.Errorf("got %+v, want a closed breaker", s)
+		network.setStatus(loopback6, 200)
+		checkRequestsMoveTo(loopback6)
+		time.Sleep(2 * dns.RefreshInterval) // the next lookups do not change the family
+
+		network.setStatus(loopback6, refusesConnections)
+		network.setStatus(loopback4, 200)
+		checkRequestsMoveTo(loopback4)
+		time.Sleep(2 * dns.RefreshInterval)
+
+		// One failure would have opened a breaker, so the refused connections have not counted.
+		for _, status := range proxy.Breakers() {
+			if status.State != "closed" {
+				t.Errorf("got %+v, want a closed breaker", status)
 			}
 		}
 	})
 }
 
-// One dead address, or a server that is down, does not switch the address family.
+// A route leaves IPv4 only if none of its IPv4 addresses works, and an IPv6 address does.
 func TestFamilyDoesNotChangeWithoutNeed(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		name      string
-		want      string
-		listening []string
+	tests := []struct {
+		name         string
+		listening    []string
+		wantBackends []string
+	}{
+		{
+			name:         "one IPv4 address is dead",
+			listening:    []string{"192.0.2.2:80", "[2001:db8::1]:80", "[2001:db8::2]:80"},
+			wantBackends: []string{"192.0.2.1:80", "192.0.2.2:80"},
+		},
+		{
+			name:         "all are dead",
+			wantBackends: []string{"192.0.2.1:80", "192.0.2.2:80"},
+		},
+		{
+			name:         "only one IPv6 address works",
+			listening:    []string{"[2001:db8::2]:80"},
+			wantBackends: []string{"[2001:db8::1]:80", "[2001:db8::2]:80"},
+		},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(tc.name, func(t *testing.T) {
-			t.Helper()
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				network := newFakeNetwork(tc.listening...)
-				b, u := dualStack(network, 1000, "192.0.2.1", "192.0.2.2", "2001:db8::1", "2001:db8::2")
-				defer end(b)
+				ips := []string{"192.0.2.1", "192.0.2.2", "2001:db8::1", "2001:db8::2"}
+				proxy, route := newDualStackRoute(newFakeNetwork(test.listening...), ips, withBreakerFailures(1000))
+				defer closeAndWait(proxy)
+
 				for range 4 {
-					_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
+					_, _ = tryGet(t, route, "/")
 					time.Sleep(time.Second) // so that the family is checked again
 				}
-				if got := addrsOf(u); got != tc.want {
-					t.Errorf("got %s, want %s", got, tc.want)
-				}
+
+				checkBackends(t, route, test.wantBackends...)
 			})
 		})
 	}
-
-	const v4 = backendA + " " + backendB
-	const v6 = "[2001:db8::1]:80 [2001:db8::2]:80"
-	f(testCase{
-		name:      "one IPv4 address is dead",
-		want:      v4,
-		listening: []string{backendB, "[2001:db8::1]:80", "[2001:db8::2]:80"},
-	})
-	f(testCase{name: "all are dead", want: v4})
-	f(testCase{name: "only one IPv6 address works", want: v6, listening: []string{"[2001:db8::2]:80"}})
 }
 
 // A host that is down does not even refuse connections.
 func TestFamilyDoesNotChangeBecauseOfOneSilentAddress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		n := &names{}
-		w := newFakeNetwork(backendB, "[2001:db8::1]:80")
-		n.set(nil, "192.0.2.1", "192.0.2.2", "2001:db8::1")
-		b := newProxy(pool.Options{
-			Resolve: n.resolve,
-			Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-				if addr == backendA {
-					<-ctx.Done()
-				}
-				if ctx.Err() != nil {
-					return nil, ctx.Err()
-				}
-				return w.dial(ctx, network, addr)
-			},
-		})
-		defer end(b)
-		u := b.Forwarder("", configFor("http://users", balance("round_robin")))
+		// Connecting to backendA hangs. The other IPv4 address and the IPv6 address work.
+		working := newFakeNetwork(backendB, "[2001:db8::1]:80")
+		dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if addr == backendA {
+				<-ctx.Done()
+			}
+			if ctx.Err() != nil {
+				return nil, ctx.Err()
+			}
+			return working.dial(ctx, network, addr)
+		}
+		resolver := newFakeDNS("192.0.2.1", "192.0.2.2", "2001:db8::1")
+		proxy := newProxy(pool.Options{Resolve: resolver.resolve, Dial: dial})
+		defer closeAndWait(proxy)
+		route := newRoute(proxy, "http://users", withBalance("round_robin"))
 		synctest.Wait()
-		for range 2 {
-			_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
+
+		for range 2 { // one request for each IPv4 address
+			_, _ = tryGet(t, route, "/")
 		}
-		if got := addrsOf(u); got != backendA+" "+backendB {
-			t.Errorf("got %s, want the IPv4 addresses", got)
-		}
+
+		checkBackends(t, route, backendA, backendB)
 	})
 }
 
+// The server listens only on IPv6. After the health checks, even the first request needs no second try.
 func TestHealthChecksFindTheFamily(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b, u := dualStack(newFakeNetwork(loopback6), 1, "127.0.0.1", "::1")
-		defer end(b)
-		c := u.config
-		c.HealthCheck = &pool.HealthCheckConfig{Path: "/", IntervalMS: 1000, TimeoutMS: 300}
-		b.Retain([]*Forwarder{b.Forwarder("", c)})
+		network := newFakeNetwork(loopback6)
+		proxy, route := newDualStackRoute(network, []string{"127.0.0.1", "::1"}, withBreakerFailures(1))
+		defer closeAndWait(proxy)
+
+		config := route.config
+		config.HealthCheck = &pool.HealthCheckConfig{Path: "/", IntervalMS: 1000, TimeoutMS: 300}
+		activate(proxy, addRoute(proxy, config))
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
-		if res := forward(t, u, newExchange(t, get("/"))); res.Upstream != loopback6 || res.Tries != 1 {
-			t.Errorf("got %+v, want one attempt at %s", res, loopback6)
+
+		if result := mustGet(t, route, "/"); result.Upstream != loopback6 || result.Tries != 1 {
+			t.Errorf("got %+v, want one attempt at %s", result, loopback6)
 		}
 	})
 }
 
-func TestFamilyOfHTTP2Upstreams(t *testing.T) {
+func TestHTTP2UpstreamThatListensOnlyOnIPv6IsReached(t *testing.T) {
 	t.Parallel()
-	url, _ := http2Upstream(t, false, func(http.ResponseWriter, *http.Request) {})
-	n := &names{}
-	n.set(nil, "127.0.0.1", "::1")
-	b := newTestProxy(t, pool.Options{
-		Resolve: n.resolve,
-		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-			to := netip.MustParseAddrPort(addr)
-			if to.Addr().Is4() {
-				return nil, errors.New("refused")
-			}
-			ctx = context.WithoutCancel(ctx) // a busy machine can exceed the short timeout of the family check
-			actual := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), to.Port())
-			return (&net.Dialer{}).DialContext(ctx, network, actual.String())
-		},
-	})
-	forward(t, b.Forwarder("", configFor(strings.Replace(url, "127.0.0.1", "localhost", 1))), newExchange(t, get("/")))
+	url, _ := startH2CUpstream(t, func(http.ResponseWriter, *http.Request) {})
+
+	// The machine may have no IPv6, so the server really listens on 127.0.0.1, and the dialer pretends otherwise.
+	dialOnlyIPv6 := func(ctx context.Context, network, addr string) (net.Conn, error) {
+		to := netip.MustParseAddrPort(addr)
+		if to.Addr().Is4() {
+			return nil, errors.New("refused")
+		}
+		ctx = context.WithoutCancel(ctx) // a busy machine can exceed the short timeout of the family check
+		return new(net.Dialer).DialContext(ctx, network, testutil.Loopback(int(to.Port())))
+	}
+	proxy := newTestProxy(t, pool.Options{Resolve: newFakeDNS("127.0.0.1", "::1").resolve, Dial: dialOnlyIPv6})
+	route := newRoute(proxy, strings.Replace(url, "127.0.0.1", "localhost", 1))
+
+	if _, err := tryGet(t, route, "/"); err != nil {
+		t.Errorf("got %v, want a response", err)
+	}
 }

@@ -2,9 +2,8 @@ package proxy
 
 import (
 	"bytes"
-	"context"
 	"errors"
-	"net"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -16,230 +15,228 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// What one node reports is received, counted, logged and used by another one.
+// openInGauge is the value of gateway_breaker_state for an open breaker.
+const openInGauge = 3
+
+// A node whose peer has opened a breaker suspects the backend, and needs only one failure of its own instead of five.
 func TestBreakersAreShared(t *testing.T) {
 	t.Parallel()
-	up := startTestServer(t, always(status(503)))
-	log := &bytes.Buffer{}
-	reg := prometheus.NewRegistry()
+	upstream := startUpstream(t, always(statusResponse(503)))
 	members := func() []string { return []string{"a", "b"} }
-	a := newTestProxy(t, pool.Options{Self: "a", Members: members})
-	b := newTestProxy(t, pool.Options{Self: "b", Members: members, Log: zerolog.New(log), Registerer: reg})
-	var messages [][]byte
-	a.SetBroadcast(func(m []byte) { messages = append(messages, m) })
-	ua := a.Forwarder("", configFor(up.url))
-	ub := b.Forwarder("", configFor(up.url))
 
-	for range 5 {
-		forward(t, ua, newExchange(t, get("/")))
+	var messages [][]byte
+	nodeA := newTestProxy(t, pool.Options{Self: "a", Members: members})
+	nodeA.SetBroadcast(func(message []byte) { messages = append(messages, message) })
+	routeA := newRoute(nodeA, upstream.url)
+
+	log := &bytes.Buffer{}
+	registry := prometheus.NewRegistry()
+	nodeB := newTestProxy(t, pool.Options{Self: "b", Members: members, Log: zerolog.New(log), Registerer: registry})
+	routeB := newRoute(nodeB, upstream.url)
+	checkNodeB := func(wantState string, wantBy []string) {
+		t.Helper()
+		got := nodeB.Breakers()[0]
+		if got.Backend != upstream.addr || got.State != wantState || !slices.Equal(got.By, wantBy) {
+			t.Fatalf("got %+v, want %s by %v", got, wantState, wantBy)
+		}
 	}
-	for _, m := range messages {
-		if err := b.Merge(m); err != nil {
+
+	// Five failures open the breaker of node a, which tells node b.
+	for range 5 {
+		mustGet(t, routeA, "/")
+	}
+	for _, message := range messages {
+		if err := nodeB.Merge(message); err != nil {
 			t.Fatal(err)
 		}
 	}
-	want := func(state string, by ...string) {
-		t.Helper()
-		s := b.Breakers()[0]
-		if s.Backend != up.addr || s.State != state || strings.Join(s.By, " ") != strings.Join(by, " ") {
-			t.Fatalf("got %+v, want %s by %v", s, state, by)
-		}
+	checkNodeB("suspect", []string{"a"})
+
+	mustGet(t, routeB, "/")
+	checkNodeB("open", []string{"a", "b"})
+	if got := len(upstream.received()); got != 6 {
+		t.Errorf("the upstream got %d requests, want 5 from node a and 1 from node b", got)
 	}
-	want("suspect", "a")
-	forward(t, ub, newExchange(t, get("/")))
-	want("open", "a", "b")
-	if got := len(up.received()); got != 6 {
-		t.Errorf("the upstream got %d requests, want 6", got)
+
+	// Node b has logged and counted all of that.
+	if want := `"state":"open","cause":"suspicion","by":"a"`; !strings.Contains(log.String(), want) {
+		t.Errorf("the log says %s, want %s", log, want)
 	}
-	if !strings.Contains(log.String(), `"state":"open","cause":"suspicion","by":"a"`) {
-		t.Errorf("the log says %s", log)
+	if got := gatherSeries(registry, "gateway_breaker_messages_total"); got["in"] != float64(len(messages)) {
+		t.Errorf("got the messages %v, want %d incoming", got, len(messages))
 	}
-	if got := metricValue(t, reg, "gateway_breaker_messages_total", "in"); got != float64(len(messages)) {
-		t.Errorf("%v messages counted, want %d", got, len(messages))
+	if got := gatherSeries(registry, "gateway_breaker_transitions_total"); got[upstream.addr+" open"] != 1 {
+		t.Errorf("got the transitions %v, want one to open", got)
 	}
-	if got := metricValue(t, reg, "gateway_breaker_transitions_total", "open"); got != 1 {
-		t.Errorf("%v openings counted", got)
-	}
-	if got := metricValue(t, reg, "gateway_breaker_state", up.addr); got != 3 {
-		t.Errorf("the gauge is %v", got)
+	if got := gatherSeries(registry, "gateway_breaker_state"); got[upstream.addr] != openInGauge {
+		t.Errorf("got the states %v, want %d", got, openInGauge)
 	}
 }
 
-// A node that joins later gets the same state by anti-entropy.
-func TestAntiEntropyOfBreakers(t *testing.T) {
+func TestNodeThatJoinsLaterLearnsOfOpenBreakersByAntiEntropy(t *testing.T) {
 	t.Parallel()
-	up := startTestServer(t, always(status(503)))
+	upstream := startUpstream(t, always(statusResponse(503)))
 	members := func() []string { return []string{"a", "b"} }
-	a := newTestProxy(t, pool.Options{Self: "a", Members: members})
-	b := newTestProxy(t, pool.Options{Self: "b", Members: members})
-	u := a.Forwarder("", configFor(up.url))
-	for range 5 {
-		forward(t, u, newExchange(t, get("/")))
+	oldNode := newTestProxy(t, pool.Options{Self: "a", Members: members})
+	newNode := newTestProxy(t, pool.Options{Self: "b", Members: members})
+	route := newRoute(oldNode, upstream.url)
+	for range 5 { // opens the breaker
+		mustGet(t, route, "/")
 	}
-	state, err := a.MarshalBinary()
-	if err != nil {
+
+	// The new node gets the state before it has a route to the upstream.
+	if err := newNode.Merge(testutil.Must(oldNode.MarshalBinary())); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.Merge(state); err != nil {
-		t.Fatal(err)
-	}
-	b.Forwarder("", configFor(up.url)) // its state was received before it was used
-	if s := b.Breakers()[0]; s.State != "suspect" {
-		t.Errorf("got %+v", s)
-	}
+	newRoute(newNode, upstream.url)
+
+	checkBreaker(t, newNode, "suspect")
 }
 
-// metricValue returns the value of the series that has the label's value.
-func metricValue(t *testing.T, reg *prometheus.Registry, name, label string) float64 {
-	t.Helper()
-	families, err := reg.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, f := range families {
-		for _, m := range f.Metric {
-			for _, l := range m.Label {
-				if f.GetName() == name && l.GetValue() == label {
-					return m.GetCounter().GetValue() + m.GetGauge().GetValue()
-				}
-			}
-		}
-	}
-	t.Fatalf("no %s of %s", name, label)
-	return 0
-}
-
-func TestOverrideOfABackend(t *testing.T) {
+func TestOperatorCanOverrideABreaker(t *testing.T) {
 	t.Parallel()
-	up := startTestServer(t, always(ok))
-	b := newTestProxy(t, pool.Options{})
-	u := b.Forwarder("", configFor(up.url))
-	if _, err := b.Override(up.addr, "open", time.Minute); err != nil {
-		t.Fatal(err)
+	upstream := startUpstream(t, always(okResponse))
+	proxy := newTestProxy(t, pool.Options{})
+	route := newRoute(proxy, upstream.url)
+
+	// "open" rejects the requests to a working backend, and tells clients when the override ends.
+	testutil.Must(proxy.Override(upstream.addr, "open", time.Minute))
+	_, err := tryGet(t, route, "/")
+	if open, ok := errors.AsType[*OpenError](err); !ok || open.RetryAfter < 50*time.Second {
+		t.Errorf("got %v, want to come back in about a minute", err)
 	}
-	var open *OpenError
-	_, err := u.Forward(t.Context(), newExchange(t, get("/")))
-	if !errors.As(err, &open) || open.RetryAfter < 50*time.Second {
-		t.Errorf("got %v, want to come back in a minute", err)
-	}
-	if _, err := b.Override(up.addr, "auto", 0); err != nil {
-		t.Fatal(err)
-	}
-	forward(t, u, newExchange(t, get("/")))
-	_, err = b.Override(up.addr, "shut", time.Minute)
+
+	// "auto" ends the override.
+	testutil.Must(proxy.Override(upstream.addr, "auto", 0))
+	mustGet(t, route, "/")
+
+	_, err = proxy.Override(upstream.addr, "shut", time.Minute)
 	if err == nil || !strings.Contains(err.Error(), "must be one of open, closed, auto") {
-		t.Errorf("got %v", err)
+		t.Errorf("an unknown state: got %v, want the list of states", err)
 	}
-	if _, err := b.Override("nobody:80", "open", time.Minute); !errors.Is(err, breaker.ErrUnknownBackend) {
-		t.Errorf("got %v", err)
+	if _, err := proxy.Override("nobody:80", "open", time.Minute); !errors.Is(err, breaker.ErrUnknownBackend) {
+		t.Errorf("an unknown backend: got %v, want %v", err, breaker.ErrUnknownBackend)
 	}
 }
 
-// A reload changes the settings of existing breakers.
-func TestRetainConfiguresBreakers(t *testing.T) {
+func TestReloadChangesTheThresholdOfABreakerAndKeepsItsCount(t *testing.T) {
 	t.Parallel()
-	up := startTestServer(t, always(status(503)))
-	b := newTestProxy(t, pool.Options{})
-	u := b.Forwarder("", configFor(up.url))
-	forward(t, u, newExchange(t, get("/")))
-	u = b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Breaker.Failures = 2 }))
-	b.Retain([]*Forwarder{u})
-	forward(t, u, newExchange(t, get("/")))
-	if s := b.Breakers()[0]; s.State != "open" {
-		t.Errorf("got %+v, want the new threshold and the old count", s)
-	}
+	upstream := startUpstream(t, always(statusResponse(503)))
+	proxy := newTestProxy(t, pool.Options{})
+	mustGet(t, newRoute(proxy, upstream.url), "/") // the first failure, of five by default
+
+	reloaded := newRoute(proxy, upstream.url, withBreakerFailures(2))
+	activate(proxy, reloaded)
+	mustGet(t, reloaded, "/") // the second failure
+
+	checkBreaker(t, proxy, "open")
 }
 
-func TestFailureRatioOpens(t *testing.T) {
+func TestFailureRatioOpensTheBreakerWithoutFailuresInARow(t *testing.T) {
 	t.Parallel()
-	up := startTestServer(t, func(n int, _ string) string { return []string{ok, status(502)}[n%2] })
-	b := newTestProxy(t, pool.Options{})
-	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Breaker.FailureRatio = 0.4 }))
-	for range 9 {
-		forward(t, u, newExchange(t, get("/")))
+	upstream := startUpstream(t, func(n int, _ string) string {
+		if n%2 == 1 {
+			return statusResponse(502)
+		}
+		return okResponse
+	})
+	proxy := newTestProxy(t, pool.Options{})
+	route := newRoute(proxy, upstream.url, func(c *UpstreamConfig) { c.Breaker.FailureRatio = 0.4 })
+
+	for range 9 { // the ninth request is the fifth failure, and the ratio needs at least five
+		mustGet(t, route, "/")
 	}
-	if s := b.Breakers()[0]; s.State != "open" {
-		t.Errorf("got %+v after every second request failed", s)
-	}
+
+	checkBreaker(t, proxy, "open")
 }
 
-// A reload with other TLS settings creates a new upstream. If the reload fails, the old upstream continues
-// with its breaker.
+// A reload with other TLS settings creates a new upstream. If the reload fails, the old upstream stays in use, so both
+// must have the same breaker.
 func TestFailedReloadKeepsBreakers(t *testing.T) {
 	t.Parallel()
-	reg := prometheus.NewRegistry()
-	b := newTestProxy(t, pool.Options{
-		Registerer: reg,
-		Dial: func(context.Context, string, string) (net.Conn, error) {
-			return nil, errors.New("refused")
-		},
-	})
-	config := configFor("https://10.0.0.1")
-	u := b.Forwarder("", config)
-	b.Retain([]*Forwarder{u})
-	fail := func(u *Forwarder, times int) {
-		for range times {
-			_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
+	registry := prometheus.NewRegistry()
+	proxy := newTestProxy(t, pool.Options{Registerer: registry, Dial: newFakeNetwork().dial}) // refuses connections
+	checkOneOpenBreaker := func() {
+		t.Helper()
+		if got := proxy.Breakers(); len(got) != 1 || got[0].State != "open" {
+			t.Fatalf("got %+v, want one open breaker", got)
+		}
+		if got := gatherSeries(registry, "gateway_breaker_state"); got["https://10.0.0.1:443"] != openInGauge {
+			t.Errorf("got the states %v, want %d", got, openInGauge)
 		}
 	}
-	fail(u, 3)
+
+	config := configFor("https://10.0.0.1")
+	oldRoute := addRoute(proxy, config)
+	activate(proxy, oldRoute)
+	for range 3 {
+		_, _ = tryGet(t, oldRoute, "/")
+	}
+
+	// A reload fails, so its route is not activated. Two more failures make the five that open the breaker.
 	config.TLS.ServerName = "other"
-	next := b.Forwarder("", config)
-	fail(u, 2)
-	if s := b.Breakers(); len(s) != 1 || s[0].State != "open" {
-		t.Fatalf("got %+v", s)
+	nextRoute := addRoute(proxy, config)
+	for range 2 {
+		_, _ = tryGet(t, oldRoute, "/")
 	}
-	b.Forwarder("", config)
-	if got := metricValue(t, reg, "gateway_breaker_state", "https://10.0.0.1:443"); got != 3 {
-		t.Errorf("the gauge is %v", got)
-	}
-	b.Retain([]*Forwarder{next})
-	if s := b.Breakers(); len(s) != 1 || s[0].State != "open" {
-		t.Errorf("after the reload: %+v", s)
-	}
-	if got := metricValue(t, reg, "gateway_breaker_state", "https://10.0.0.1:443"); got != 3 {
-		t.Errorf("after the reload the gauge is %v", got)
-	}
+	checkOneOpenBreaker()
+
+	// Another reload fails.
+	addRoute(proxy, config)
+	checkOneOpenBreaker()
+
+	// At last the new settings apply.
+	activate(proxy, nextRoute)
+	checkOneOpenBreaker()
 }
 
-// An upstream that sheds load with 503 still completes other requests. It counts as dead only when it completes none.
+// An upstream that sheds load with 503 still completes other requests. After a success, it is trusted for twice as long
+// as that request took.
 func TestUpstreamThatShedsLoadIsNotDead(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		up := newMemoryBackend(func(_ int, head string) string {
-			if work, isWork := strings.CutPrefix(strings.Fields(head)[1], "/work/"); isWork {
-				took, _ := time.ParseDuration(work)
-				time.Sleep(took)
+		// GET /work/5s succeeds after 5 s. All paths outside /work are shed at once.
+		upstream := newMemoryUpstream(func(_ int, request string) string {
+			path := strings.Fields(request)[1]
+			if duration, isWork := strings.CutPrefix(path, "/work/"); isWork {
+				time.Sleep(testutil.Must(time.ParseDuration(duration)))
 				return "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
 			}
 			return "HTTP/1.1 503 Busy\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
 		})
-		backends := newProxy(pool.Options{Dial: up.dial})
-		defer end(backends)
-		u := backends.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS = 120_000 }))
-		shed := func() {
+		proxy := newProxy(pool.Options{Dial: upstream.dial})
+		defer closeAndWait(proxy)
+		route := newRoute(proxy, upstream.url, withTimeoutMS(120_000))
+		sendRequestsThatAreShed := func() {
 			for range 20 {
-				_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
+				_, _ = tryGet(t, route, "/")
 				time.Sleep(time.Millisecond)
 			}
 		}
+
+		// The upstream is busy with this request throughout the test.
 		var inProgress sync.WaitGroup
-		inProgress.Go(func() { forward(t, u, newExchange(t, get("/work/1m"))) })
-		for _, took := range []time.Duration{10 * time.Millisecond, 5 * time.Second} {
-			forward(t, u, newExchange(t, get("/work/"+took.String())))
-			time.Sleep(took)
-			shed()
-			if u.IsOpen() {
-				t.Errorf("the breaker is open, although the upstream completes a request every %s", took)
+		defer inProgress.Wait()
+		inProgress.Go(func() { mustGet(t, route, "/work/1m") })
+
+		// The last success is only as long ago as that request took.
+		for _, duration := range []time.Duration{10 * time.Millisecond, 5 * time.Second} {
+			mustGet(t, route, "/work/"+duration.String())
+			time.Sleep(duration)
+			sendRequestsThatAreShed()
+			if route.IsOpen() {
+				t.Errorf("the breaker is open, although the upstream completes a request every %s", duration)
 			}
 		}
+
+		// Now it is 15 s ago, which is more than twice 5 s.
 		time.Sleep(10 * time.Second)
-		shed()
-		if !u.IsOpen() {
+		sendRequestsThatAreShed()
+		if !route.IsOpen() {
 			t.Error("the breaker is closed, although the upstream completes no more requests")
 		}
-		inProgress.Wait()
 	})
 }

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -23,33 +22,31 @@ func liveHeap() int {
 	return int(stats.HeapAlloc)
 }
 
-// It is not parallel, because it measures the heap.
+// A request takes its read buffer only when the response arrives, so that a slow upstream costs little memory. The test
+// is not parallel, because it measures the heap.
 func TestWaitingRequestsHaveNoBuffers(t *testing.T) {
-	const requests, bufferSize = 50, 16 << 10
-	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("http://"+l.Addr().String(), attempts(0)))
-	var wg sync.WaitGroup
-	defer wg.Wait()
+	const requests = 50
+	const bufferSize = 16 << 10
+	listener := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
+	defer listener.Close()
+	route := newTestRoute(t, "http://"+listener.Addr().String())
+	var running sync.WaitGroup
+	defer running.Wait()
 	before := liveHeap()
+
+	// The upstream reads each request, and does not respond.
 	for range requests {
-		ex := newExchange(t, get("/"))
+		exchange := newExchange(t, get("/"))
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		wg.Go(func() { _, _ = u.Forward(ctx, ex) })
-		c, err := l.Accept()
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
-		if _, err := readHead(bufio.NewReader(c)); err != nil {
-			t.Fatal(err)
-		}
+		running.Go(func() { _, _ = route.Forward(ctx, exchange) })
+
+		conn := testutil.Must(listener.Accept())
+		defer conn.Close()
+		testutil.Must(readRequest(bufio.NewReader(conn)))
 	}
-	testutil.Eventually(t, "a request needs less than a buffer", func() bool {
+
+	testutil.Eventually(t, "a request needs less memory than one buffer", func() bool {
 		return liveHeap()-before < requests*bufferSize
 	})
 }

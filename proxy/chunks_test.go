@@ -8,93 +8,121 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"time"
 
-	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // chunkedResponse is a response for which the test acts as both the upstream and the client.
 type chunkedResponse struct {
 	*Exchange
-	upstream *net.TCPConn
-	cancel   context.CancelFunc
+	upstream *net.TCPConn       // the upstream's end of the connection
+	cancel   context.CancelFunc // cancels the request, as a client disconnect does
 
-	received strings.Builder
-	onChunk  func(data string) // is called while the gateway writes to the client
+	received      strings.Builder   // by the client, without the framing of chunks
+	onClientWrite func(data string) // is called while the gateway writes data to the client
 }
 
-// startChunkedResponse returns after the header has arrived.
-func startChunkedResponse(t *testing.T, change ...func(*UpstreamConfig)) *chunkedResponse {
+// startChunkedResponse forwards a request, and returns after the header of its chunked response has arrived. That
+// header announces the trailer X-Sum.
+func startChunkedResponse(t *testing.T, changes ...configChange) *chunkedResponse {
 	t.Helper()
-	l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
+	listener := testutil.Must(net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}))
+	defer listener.Close()
 	accepted := make(chan *net.TCPConn)
 	go func() {
-		c, _ := l.AcceptTCP() // after an error, forward fails
-		if c != nil {
-			_, _ = readHead(bufio.NewReader(c))
-			_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n")
-			accepted <- c
+		conn, err := listener.AcceptTCP()
+		if err != nil {
+			return // Forward fails too
 		}
+		_, _ = readRequest(bufio.NewReader(conn))
+		_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n")
+		accepted <- conn
 	}()
-	r := &chunkedResponse{Exchange: newExchange(t, get("/")), onChunk: func(string) {}}
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("http://"+l.Addr().String(), change...))
-	r.cancel = forwardCancellable(t, u, r.Exchange)
-	r.upstream = <-accepted
+
+	ctx, cancel := context.WithCancel(t.Context())
+	response := &chunkedResponse{Exchange: newExchange(t, get("/")), cancel: cancel, onClientWrite: func(string) {}}
+	route := newTestRoute(t, "http://"+listener.Addr().String(), changes...)
+	if _, err := route.Forward(ctx, response.Exchange); err != nil {
+		t.Fatal(err)
+	}
+
+	response.upstream = <-accepted
 	t.Cleanup(func() {
-		_ = r.Response.CloseBodyStream()
-		_ = r.upstream.Close()
+		_ = response.Response.CloseBodyStream()
+		_ = response.upstream.Close()
 	})
-	return r
+	return response
 }
 
-func (r *chunkedResponse) send(text string) { _, _ = io.WriteString(r.upstream, text) } // the test checks what arrives
+// upstreamSends sends raw bytes to the gateway. It ignores errors, because the test checks what arrives.
+func (r *chunkedResponse) upstreamSends(text string) { _, _ = io.WriteString(r.upstream, text) }
 
 // Write receives the bytes that are sent to the client.
 func (r *chunkedResponse) Write(p []byte) (int, error) {
-	r.onChunk(string(p))
+	r.onClientWrite(string(p))
 	return r.received.Write(p)
 }
 
+// copyToClient passes the body on as the server does, until it ends or fails.
 func (r *chunkedResponse) copyToClient() error {
 	_, err := r.Response.BodyStream().(io.WriterTo).WriteTo(r)
 	return err
 }
 
+// The body is split in two at each possible byte.
 func TestChunksCanArriveInAnyParts(t *testing.T) {
 	t.Parallel()
-	const body = "3\r\none\r\n0A\r\n2\r\ntw\r\no\r\n\r\n5;name=value\r\nthree\r\n4\r\nfour\r\n0\r\nX-Sum: 4\r\n\r\n"
-	const want = "<>one2\r\ntw\r\no\r\nthreefour"
+	const body = "3\r\none\r\n" +
+		"0A\r\n2\r\ntw\r\no\r\n\r\n" + // ten bytes that look like framing
+		"5;name=value\r\nthree\r\n" +
+		"4\r\nfour\r\n" +
+		"0\r\nX-Sum: 4\r\n\r\n"
+	const want = "<>" + "one" + "2\r\ntw\r\no\r\n" + "three" + "four"
+
 	for cut := range len(body) {
-		r := startChunkedResponse(t)
-		var counted strings.Builder
-		r.OnBody = func(part []byte) { counted.Write(part) }
-		next := map[byte]string{'<': "1\r\n>\r\n" + body[:cut], '>': body[cut:]}
-		r.onChunk = func(data string) { r.send(next[data[0]]) }
-		r.send("1\r\n<\r\n")
-		err := r.copyToClient()
-		trailer := r.Response.Header.Peek("X-Sum")
-		if err != nil || r.received.String() != want || string(trailer) != "4" {
-			t.Errorf("cut at %d: got %q, trailer %q and %v", cut, r.received.String(), trailer, err)
+		response := startChunkedResponse(t)
+		var metered strings.Builder
+		response.OnBody = func(part []byte) { metered.Write(part) }
+
+		// The chunks "<" and ">" set the pace. The upstream sends the second part only after the gateway has passed on
+		// ">", which came with the first part. So the gateway cannot read both parts at once.
+		response.onClientWrite = func(data string) {
+			switch data[0] {
+			case '<':
+				response.upstreamSends("1\r\n>\r\n" + body[:cut])
+			case '>':
+				response.upstreamSends(body[cut:])
+			}
 		}
-		if counted.String() != want || r.BytesSent != int64(len(want)) {
-			t.Errorf("cut at %d: counted %q and %d bytes", cut, counted.String(), r.BytesSent)
+		response.upstreamSends("1\r\n<\r\n")
+		err := response.copyToClient()
+
+		if got := response.received.String(); err != nil || got != want {
+			t.Errorf("cut at %d: the client got %q and %v, want %q", cut, got, err, want)
+		}
+		if got := string(response.Response.Header.Peek("X-Sum")); got != "4" {
+			t.Errorf("cut at %d: got the trailer %q, want 4", cut, got)
+		}
+		if metered.String() != want || response.BytesSent != int64(len(want)) {
+			t.Errorf("cut at %d: metered %q and %d bytes, want %q", cut, metered.String(), response.BytesSent, want)
 		}
 	}
 }
 
+// One read returns all complete chunks, and does not wait for the rest of an incomplete one.
 func TestChunksThatHaveArrivedAreSentTogether(t *testing.T) {
 	t.Parallel()
 	for _, incomplete := range []string{"", "1", "1\r\n", "1\r\nd\r", "0\r\n"} {
 		t.Run(testutil.CaseName(incomplete), func(t *testing.T) {
-			r := startChunkedResponse(t)
-			part := make([]byte, 100)
-			r.send("1\r\na\r\n1\r\nb\r\n1;x=y\r\nc\r\n" + incomplete)
-			if n, err := r.Response.BodyStream().Read(part); string(part[:n]) != "abc" || err != nil {
-				t.Errorf("got %q and %v", part[:n], err)
+			response := startChunkedResponse(t)
+			response.upstreamSends("1\r\na\r\n" + "1\r\nb\r\n" + "1;x=y\r\nc\r\n" + incomplete)
+
+			buffer := make([]byte, 100)
+			n, err := response.Response.BodyStream().Read(buffer)
+
+			if got := string(buffer[:n]); got != "abc" || err != nil {
+				t.Errorf("before %q: got %q and %v, want abc", incomplete, got, err)
 			}
 		})
 	}
@@ -102,19 +130,22 @@ func TestChunksThatHaveArrivedAreSentTogether(t *testing.T) {
 
 func TestMalformedChunksAreErrors(t *testing.T) {
 	t.Parallel()
-	for _, chunk := range []string{
-		"2\r\nabc\r\n",
-		"+1\r\na\r\n",
-		"0x1\r\na\r\n",
-		"1\na\r\n",
-		"\r\n\r\n",
-		"10000000000000001\r\na\r\n",
+	for name, chunk := range map[string]string{
+		"more data than its size": "2\r\nabc\r\n",
+		"a size with a sign":      "+1\r\na\r\n",
+		"a size with 0x":          "0x1\r\na\r\n",
+		"a bare line feed":        "1\na\r\n",
+		"no size":                 "\r\n\r\n",
+		"a size that overflows":   "10000000000000001\r\na\r\n",
 	} {
-		t.Run(testutil.CaseName(chunk), func(t *testing.T) {
-			r := startChunkedResponse(t)
-			r.send(chunk + "0\r\n\r\n")
-			if err := r.copyToClient(); err == nil || r.BodyErr == nil {
-				t.Errorf("%q: got %q without an error", chunk, r.received.String())
+		t.Run(name, func(t *testing.T) {
+			response := startChunkedResponse(t)
+			response.upstreamSends(chunk + "0\r\n\r\n")
+
+			err := response.copyToClient()
+
+			if err == nil || response.BodyErr == nil {
+				t.Errorf("%q: got %v, and %v for the log, want errors", chunk, err, response.BodyErr)
 			}
 		})
 	}
@@ -123,34 +154,46 @@ func TestMalformedChunksAreErrors(t *testing.T) {
 // Middleware can read the beginning of a body. The rest of that chunk must not be taken for a new one.
 func TestRestOfAChunkIsNoChunk(t *testing.T) {
 	t.Parallel()
-	r := startChunkedResponse(t)
-	r.send("7\r\nx1\r\na\r\n\r\n0\r\n\r\n")
-	if _, err := io.ReadFull(r.Response.BodyStream(), make([]byte, 1)); err != nil {
+	const rest = "1\r\na\r\n" // looks like a chunk
+	response := startChunkedResponse(t)
+	response.upstreamSends("7\r\n" + "x" + rest + "\r\n" + "0\r\n\r\n")
+
+	if _, err := io.ReadFull(response.Response.BodyStream(), make([]byte, len("x"))); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.copyToClient(); err != nil || r.received.String() != "1\r\na\r\n" {
-		t.Errorf("got %q and %v", r.received.String(), err)
+	err := response.copyToClient()
+
+	if got := response.received.String(); err != nil || got != rest {
+		t.Errorf("got %q and %v, want %q", got, err, rest)
 	}
 }
 
-func TestIncompleteMessageRightAfterAChunk(t *testing.T) {
+// The connection ends together with a chunk, but before the last one. The gateway must not wait for more.
+func TestConnectionThatEndsRightAfterAChunkFailsTheBodyAtOnce(t *testing.T) {
 	t.Parallel()
 	for name, linger := range map[string]int{"close": -1, "reset": 0} {
 		t.Run(name, func(t *testing.T) {
-			r := startChunkedResponse(t, func(c *UpstreamConfig) { c.IdleTimeoutMS = int(testTimeout.Milliseconds()) })
-			r.onChunk = func(data string) {
+			response := startChunkedResponse(t, withBodyIdleTimeout(testTimeout))
+
+			// The upstream sends the chunks a, b and c, each while the gateway is passing on the previous one.
+			response.onClientWrite = func(data string) {
 				switch data {
 				case "a":
-					r.send("1\r\nb\r\n")
+					response.upstreamSends("1\r\nb\r\n")
 				case "b":
-					r.send("1\r\nc\r\n")
-					_ = r.upstream.SetLinger(linger)
-					_ = r.upstream.Close()
+					response.upstreamSends("1\r\nc\r\n")
+					_ = response.upstream.SetLinger(linger)
+					_ = response.upstream.Close()
 				}
 			}
-			r.send("1\r\na\r\n")
-			if err := r.copyToClient(); err == nil || isTimeout(err) || r.BodyErr == nil {
-				t.Errorf("linger %d: got %q and %v, want an error that is no timeout", linger, r.received.String(), err)
+			response.upstreamSends("1\r\na\r\n")
+			err := response.copyToClient()
+
+			if err == nil || isTimeout(err) {
+				t.Errorf("got %q and %v, want an error that is no timeout", response.received.String(), err)
+			}
+			if response.BodyErr == nil {
+				t.Error("got no error for the log")
 			}
 		})
 	}
@@ -158,10 +201,13 @@ func TestIncompleteMessageRightAfterAChunk(t *testing.T) {
 
 func TestPauseAfterAChunkIsLimited(t *testing.T) {
 	t.Parallel()
-	r := startChunkedResponse(t, func(c *UpstreamConfig) { c.IdleTimeoutMS = 50 })
-	r.send("1\r\na\r\n")
-	if err := r.copyToClient(); !isTimeout(err) || r.BodyErr == nil {
-		t.Errorf("got %v and %v for the log, want a timeout", err, r.BodyErr)
+	response := startChunkedResponse(t, withBodyIdleTimeout(50*time.Millisecond))
+
+	response.upstreamSends("1\r\na\r\n") // and then nothing
+	err := response.copyToClient()
+
+	if !isTimeout(err) || response.BodyErr == nil {
+		t.Errorf("got %v, and %v for the log, want a timeout", err, response.BodyErr)
 	}
 }
 
@@ -169,10 +215,17 @@ func TestPauseAfterAChunkIsLimited(t *testing.T) {
 // nobody could connect.
 func TestAbortDoesNotWaitForASlowClient(t *testing.T) {
 	t.Parallel()
-	r := startChunkedResponse(t)
-	r.onChunk = func(string) { r.cancel() } // the write to the client does not end before cancel has returned
-	r.send("1\r\na\r\n")
-	if err := r.copyToClient(); !errors.Is(err, context.Canceled) || r.BodyErr != nil {
-		t.Errorf("got %v and %v for the log, want a cancellation", err, r.BodyErr)
+	response := startChunkedResponse(t)
+
+	// The write to the client cannot end before cancel has returned. So the test hangs if cancel waits for the write.
+	response.onClientWrite = func(string) { response.cancel() }
+	response.upstreamSends("1\r\na\r\n")
+	err := response.copyToClient()
+
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want a cancellation", err)
+	}
+	if response.BodyErr != nil {
+		t.Errorf("got %v for the log, but the upstream has not failed", response.BodyErr)
 	}
 }

@@ -4,9 +4,9 @@ import (
 	"bufio"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
-	"net/netip"
 	"os"
 	"strings"
 	"syscall"
@@ -21,32 +21,36 @@ import (
 
 // These tests check what one client can do to the others.
 
-// redirect is a response whose header has about the given size.
-func redirect(size int) string {
-	return "HTTP/1.1 302 X\r\nContent-Length: 0\r\nLocation: /?" + strings.Repeat("a", size) + "\r\n\r\n"
+// longRedirect returns a response whose Location is "/?" and a query of the given size.
+func longRedirect(queryBytes int) string {
+	return "HTTP/1.1 302 X\r\nContent-Length: 0\r\nLocation: /?" + strings.Repeat("a", queryBytes) + "\r\n\r\n"
 }
 
-// Upstreams repeat what clients send, for example in redirects.
+// Upstreams repeat what clients send, for example in redirects. So a client can provoke a header that is too large.
 func TestLargeResponseHeaderDoesNotOpenBreaker(t *testing.T) {
 	t.Parallel()
-	size := 0
-	up := startTestServer(t, func(int, string) string { return redirect(size) })
-	b := newTestProxy(t, pool.Options{})
-	u := b.Forwarder("", configFor(up.url))
-	for _, size = range []int{10 << 10, 20 << 10, 200 << 10} {
-		ex := newExchange(t, get("/"))
-		forward(t, u, ex)
-		if got := len(ex.Response.Header.Peek("Location")); got != size+len("/?") {
-			t.Errorf("the header has %d bytes, want %d", got, size)
+	queryBytes := 0
+	upstream := startUpstream(t, func(int, string) string { return longRedirect(queryBytes) })
+	proxy := newTestProxy(t, pool.Options{})
+	route := newRoute(proxy, upstream.url)
+
+	// Headers below the limit of 256 KiB pass.
+	for _, queryBytes = range []int{10 << 10, 20 << 10, 200 << 10} {
+		exchange := newExchange(t, get("/"))
+		forward(t, route, exchange)
+		if got, want := len(exchange.Response.Header.Peek("Location")), len("/?")+queryBytes; got != want {
+			t.Errorf("Location has %d bytes, want %d", got, want)
 		}
 	}
-	size = transport.MaxResponseHeader
+
+	// Larger ones fail, twice as often as it takes to open the breaker.
+	queryBytes = transport.MaxResponseHeader
 	for range 10 {
-		if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrUpstream) {
+		if _, err := tryGet(t, route, "/"); !errors.Is(err, ErrUpstream) {
 			t.Errorf("got %v, want an upstream error", err)
 		}
 	}
-	checkBreaker(t, b, "closed")
+	checkBreaker(t, proxy, "closed")
 }
 
 // slowBody sends one byte and then waits until the upstream has closed the connection.
@@ -65,43 +69,48 @@ func (s *slowBody) Read(p []byte) (int, error) {
 	return copy(p, "x"), io.EOF
 }
 
-// Upstreams close connections on which a body arrives too slowly.
+// Upstreams close connections on which a body arrives too slowly. That is the client's fault.
 func TestSlowUploadsDoNotOpenBreaker(t *testing.T) {
 	t.Parallel()
-	up := startTestServer(t, always("")) // closes the connection when it has the header
-	b := newTestProxy(t, pool.Options{})
-	u := b.Forwarder("", configFor(up.url))
-	for i := range 10 {
-		ex := newExchange(t, request("POST", "/", "Content-Length: 0"))
-		ex.Request.SetBodyStream(&slowBody{t: t, closed: func() bool { return len(up.received()) > i }}, -1)
-		if _, err := u.Forward(t.Context(), ex); !errors.Is(err, ErrUpstream) {
+	upstream := startUpstream(t, always(hangUp)) // as soon as it has the header
+	proxy := newTestProxy(t, pool.Options{})
+	route := newRoute(proxy, upstream.url)
+
+	for i := range 10 { // five failures would open the breaker
+		hasHungUp := func() bool { return len(upstream.received()) > i }
+		exchange := newExchange(t, request("POST", "/", "Content-Length: 0"))
+		exchange.Request.SetBodyStream(&slowBody{t: t, closed: hasHungUp}, unknownLength)
+		if _, err := route.Forward(t.Context(), exchange); !errors.Is(err, ErrUpstream) {
 			t.Errorf("got %v, want an upstream error", err)
 		}
 	}
-	checkBreaker(t, b, "closed")
+
+	checkBreaker(t, proxy, "closed")
 }
 
-// A retry that begins just before the deadline proves nothing.
+// A retry that begins just before the deadline proves nothing about the backend.
 func TestTimeoutOfLateRetryDoesNotCount(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		up := newMemoryBackend(func(n int, _ string) string {
-			if n%2 == 1 {
+		// The first try fails and delays the retry by 1 s. The retry hangs, and has only 50 ms left.
+		upstream := newMemoryUpstream(func(n int, _ string) string {
+			if n == 1 {
 				return "HTTP/1.1 503 X\r\nContent-Length: 0\r\nRetry-After: 1\r\n\r\n"
 			}
 			time.Sleep(time.Hour)
-			return ""
+			return hangUp
 		})
-		b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return 0 }})
-		defer func() { time.Sleep(2 * time.Hour); end(b) }()
-		u := b.Forwarder("", configFor(up.url, attempts(1), func(c *UpstreamConfig) {
-			c.TimeoutMS = 1050
-			c.Breaker.Failures = 2
-		}))
-		if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrTimeout) {
+		proxy := newProxy(pool.Options{Dial: upstream.dial, Rand: fixedRand(0)})
+		defer closeAndWait(proxy)
+		defer time.Sleep(2 * time.Hour) // until the upstream has finished
+		route := newRoute(proxy, upstream.url, withRetries(1), withTimeoutMS(1050), withBreakerFailures(2))
+
+		_, err := tryGet(t, route, "/")
+
+		if !errors.Is(err, ErrTimeout) {
 			t.Errorf("got %v, want a timeout", err)
 		}
-		checkBreaker(t, b, "closed")
+		checkBreaker(t, proxy, "closed") // the timeout would have been the second failure
 	})
 }
 
@@ -110,330 +119,329 @@ func TestTimeoutOfLateRetryDoesNotCount(t *testing.T) {
 func TestTimeLimitOfTheClientDoesNotOpenBreaker(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		up := newMemoryBackend(func(int, string) string {
+		upstream := newMemoryUpstream(func(int, string) string {
 			time.Sleep(time.Second)
-			return ok
+			return okResponse
 		})
-		b := newProxy(pool.Options{Dial: up.dial})
-		defer func() { time.Sleep(time.Minute); end(b) }()
-		u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS, c.Breaker.Failures = 2000, 2 }))
+		proxy := newProxy(pool.Options{Dial: upstream.dial})
+		defer closeAndWait(proxy)
+		route := newRoute(proxy, upstream.url, withTimeoutMS(2000), withBreakerFailures(2))
+
 		for range 5 {
 			ctx, cancel := context.WithTimeout(t.Context(), 900*time.Millisecond)
-			if _, err := u.Forward(ctx, newExchange(t, get("/"))); !errors.Is(err, ErrTimeout) {
+			if _, err := route.Forward(ctx, newExchange(t, get("/"))); !errors.Is(err, ErrTimeout) {
 				t.Errorf("got %v, want a timeout", err)
 			}
 			cancel()
 		}
-		checkBreaker(t, b, "closed")
+
+		checkBreaker(t, proxy, "closed")
 	})
 }
 
 // One client can exhaust the gateway's file descriptors or local ports. That is not an upstream failure.
 func TestLackOfDescriptorsOrPortsDoesNotOpenBreaker(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		cause         error
-		connectsFirst bool
-		want          string
+	tests := []struct {
+		name           string
+		firstDialWorks bool
+		dialErr        error // of all other dials
+		wantBreaker    string
+	}{
+		{name: "no file descriptor is left", dialErr: syscall.EMFILE, wantBreaker: "closed"},
+		{name: "no local port is left", firstDialWorks: true, dialErr: syscall.EADDRNOTAVAIL, wantBreaker: "closed"},
+		// If no dial has ever worked, the same error means that this machine has no address to reach the upstream from.
+		{name: "the upstream is unreachable", dialErr: syscall.EADDRNOTAVAIL, wantBreaker: "open"},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.cause, tc.connectsFirst), func(t *testing.T) {
-			t.Helper()
-			up := startTestServer(t, always("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"))
-			b := newTestProxy(t, pool.Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-				if tc.connectsFirst {
-					tc.connectsFirst = false
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			upstream := startUpstream(t, always("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"))
+			dials := 0
+			dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+				dials++
+				if dials == 1 && test.firstDialWorks {
 					return new(net.Dialer).DialContext(ctx, network, addr)
 				}
-				return nil, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", tc.cause)}
-			}})
-			u := b.Forwarder("", configFor(up.url))
-			for range 10 {
-				_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
+				return nil, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", test.dialErr)}
 			}
-			checkBreaker(t, b, tc.want)
+			proxy := newTestProxy(t, pool.Options{Dial: dial})
+			route := newRoute(proxy, upstream.url)
+
+			for range 10 { // five failures open the breaker
+				_, _ = tryGet(t, route, "/")
+			}
+
+			checkBreaker(t, proxy, test.wantBreaker)
 		})
 	}
-
-	f(testCase{cause: syscall.EMFILE, want: "closed"})
-	f(testCase{cause: syscall.EADDRNOTAVAIL, connectsFirst: true, want: "closed"})
-	f(testCase{cause: syscall.EADDRNOTAVAIL, want: "open"}) // the upstream cannot be reached from here
 }
 
-// Some requests always time out or get a 503, for example a large report. A client can send many of them at once.
+// Some requests always fail, for example for a large report. A client can send many of them at once.
 func TestOneClientCannotOpenBreaker(t *testing.T) {
 	t.Parallel()
-	f := func(response string) {
-		t.Helper()
-		t.Run(testutil.CaseName(response), func(t *testing.T) {
-			t.Helper()
+	for name, failure := range map[string]string{
+		"503":         "HTTP/1.1 503 X\r\nContent-Length: 0\r\n\r\n",
+		"no response": hangUp,
+	} {
+		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				up := newMemoryBackend(func(_ int, head string) string {
-					if strings.HasPrefix(head, "GET /report") {
+				upstream := newMemoryUpstream(func(_ int, request string) string {
+					if strings.HasPrefix(request, "GET /report") {
 						time.Sleep(2 * time.Second)
-						return response
+						return failure
 					}
-					return ok
+					return okResponse
 				})
-				b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return 0 }})
-				defer func() { time.Sleep(time.Minute); end(b) }()
-				u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS = 3000 }))
-				send := func(client, path string) error {
-					ex := newExchange(t, get(path))
-					ex.Client.LimitAddr = netip.MustParseAddr(client)
-					_, err := u.Forward(t.Context(), ex)
-					return err
-				}
+				proxy := newProxy(pool.Options{Dial: upstream.dial, Rand: fixedRand(0)})
+				defer closeAndWait(proxy)
+				route := newRoute(proxy, upstream.url, withTimeoutMS(3000))
+
+				// 40 requests of the attacker fail together, while the user sends requests for 5 s.
 				for range 20 {
-					go func() { _ = send("192.0.2.1", "/report") }()
-					go func() { _ = send("2001:db8::", "/report") }() // the same client
+					go func() { _ = getFrom(t, route, attackerIPv4, "/report") }()
+					go func() { _ = getFrom(t, route, attackerIPv6, "/report") }()
 				}
 				for range 50 {
-					if err := send("192.0.2.2", "/"); err != nil {
-						t.Fatalf("the other client: %v", err)
+					if err := getFrom(t, route, userIP, "/"); err != nil {
+						t.Fatalf("the user got %v", err)
 					}
 					time.Sleep(100 * time.Millisecond)
 				}
-				for range 5 { // now the upstream fails for everybody
-					_, _ = send("192.0.2.1", "/report"), send("192.0.2.2", "/report")
+
+				// The breaker does open when the upstream fails for everybody.
+				for range 5 {
+					_ = getFrom(t, route, attackerIPv4, "/report")
+					_ = getFrom(t, route, userIP, "/report")
 				}
-				checkBreaker(t, b, "open")
+				checkBreaker(t, proxy, "open")
 			})
 		})
 	}
-	f("HTTP/1.1 503 X\r\nContent-Length: 0\r\n\r\n")
-	f("") // closes the connection
 }
 
 // While a client is alone, its failures open the breaker. They do not keep it open when others come.
 func TestOneClientCannotKeepBreakerOpen(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		up := newMemoryBackend(func(_ int, head string) string {
-			if strings.HasPrefix(head, "GET /report") {
+		upstream := newMemoryUpstream(func(_ int, request string) string {
+			if strings.HasPrefix(request, "GET /report") {
 				return "HTTP/1.1 503 X\r\nContent-Length: 0\r\n\r\n"
 			}
-			return ok
+			return okResponse
 		})
-		b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return 0 }})
-		defer end(b)
-		u := b.Forwarder("", configFor(up.url))
-		send := func(client, path string) error {
-			ex := newExchange(t, get(path))
-			ex.Client.LimitAddr = netip.MustParseAddr(client)
-			_, err := u.Forward(t.Context(), ex)
-			return err
-		}
+		proxy := newProxy(pool.Options{Dial: upstream.dial, Rand: fixedRand(0)})
+		defer closeAndWait(proxy)
+		route := newRoute(proxy, upstream.url)
+
+		// The attacker sends every 10 ms for a minute. After 30 s, the user joins with a request every 100 ms.
 		succeeded := 0
-		for i := range 6000 { // one minute
-			_, _ = send("192.0.2.1", "/report"), send("2001:db8::", "/report") // both are one client
-			if i > 3000 && i%10 == 0 && send("192.0.2.2", "/") == nil {
-				succeeded++
+		for tick := range 6000 {
+			_ = getFrom(t, route, attackerIPv4, "/report")
+			_ = getFrom(t, route, attackerIPv6, "/report")
+			if tick > 3000 && tick%10 == 0 {
+				if err := getFrom(t, route, userIP, "/"); err == nil {
+					succeeded++
+				}
 			}
 			time.Sleep(10 * time.Millisecond)
 		}
-		if succeeded < 200 { // of 300; the breaker closes after at most five seconds
-			t.Errorf("only %d requests of the other client have succeeded", succeeded)
+
+		// The user has sent about 300 requests. The breaker may stay open for 5 s, or 50 of them; the rest is a margin.
+		if succeeded < 200 {
+			t.Errorf("%d requests of the user have succeeded, want at least 200", succeeded)
 		}
 	})
 }
 
-// Some upstreams send a body with a 204, and later than the header.
+// Some upstreams send a body with a 204, and later than the header. So a connection on which a 204 has announced a body
+// is not reused.
 func TestLateBodyIsNotTheNextResponse(t *testing.T) {
 	t.Parallel()
-	f := func(header string) {
-		t.Helper()
-		t.Run(testutil.CaseName(header), func(t *testing.T) {
-			t.Helper()
-			up := startTestServer(t, func(n int, _ string) string {
-				if n == 1 {
-					return header
-				}
-				return ok
-			})
-			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
-			forward(t, u, newExchange(t, get("/")))
-			forward(t, u, newExchange(t, get("/")))
-			if up.connections() != 2 {
-				t.Errorf("the next request uses the connection of the response %q", header)
+	for name, response := range map[string]string{
+		"with a length": "HTTP/1.1 204 No Content\r\nContent-Length: 40\r\n\r\n",
+		"chunked":       "HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked\r\n\r\n",
+	} {
+		t.Run(name, func(t *testing.T) {
+			upstream := startUpstream(t, inOrder(response, okResponse))
+			route := newTestRoute(t, upstream.url)
+
+			mustGet(t, route, "/")
+			mustGet(t, route, "/")
+
+			if got := upstream.connections(); got != 2 {
+				t.Errorf("after %q: got %d connections, want one for each request", response, got)
 			}
 		})
 	}
-	f("HTTP/1.1 204 No Content\r\nContent-Length: 40\r\n\r\n")
-	f("HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked\r\n\r\n")
 }
 
 // After a normal close, the port of the gateway stays in use for a minute. Then a client that sends many requests and
 // does not wait for the responses could use up all ports.
 func TestUnfinishedRequestResetsConnection(t *testing.T) {
 	t.Parallel()
+	tests := []struct {
+		name string
 
-	type testCase struct {
-		name     string
-		response string
-		abort    bool
-		timeOut  bool
-		wantErr  error
+		// What happens after the upstream has read the request.
+		upstreamSends string
+		clientLeaves  bool
+		timeIsUp      bool
+
+		wantErr error
+	}{
+		{name: "the client disconnects before the response", clientLeaves: true, wantErr: context.Canceled},
+		{name: "the request times out", timeIsUp: true, wantErr: ErrTimeout},
+		{
+			name:          "the response is closed before its last chunk",
+			upstreamSends: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n",
+		},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(tc.name, func(t *testing.T) {
-			t.Helper()
-			port := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
-			defer port.Close()
-			socket := testutil.Must(net.Dial("tcp", port.Addr().String()))
-			defer socket.Close()
-			upstream := testutil.Must(port.Accept())
-			defer upstream.Close()
-			_ = upstream.SetDeadline(time.Now().Add(testTimeout))
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			// The test holds both ends of the connection that the route will use.
+			listener := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
+			defer listener.Close()
+			gatewayEnd := testutil.Must(net.Dial("tcp", listener.Addr().String()))
+			defer gatewayEnd.Close()
+			upstreamEnd := testutil.Must(listener.Accept())
+			defer upstreamEnd.Close()
+			_ = upstreamEnd.SetDeadline(time.Now().Add(testTimeout))
+			dial := func(context.Context, string, string) (net.Conn, error) { return gatewayEnd, nil }
+			route := newRoute(newTestProxy(t, pool.Options{Dial: dial}), "http://"+listener.Addr().String())
 
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			serve := func() error {
-				reader := bufio.NewReader(upstream)
-				if _, err := readHead(reader); err != nil {
-					return err
-				}
-				if _, err := io.WriteString(upstream, tc.response); err != nil {
-					return err
-				}
-				if tc.abort {
-					cancel()
-				}
-				if tc.timeOut {
-					// Expire the deadline now. A short timeout_ms could expire before the request is sent.
-					_ = socket.SetDeadline(time.Unix(1, 0))
-				}
-				_, err := reader.ReadByte()
-				return err
-			}
-			closedWith := make(chan error, 1)
-			go func() { closedWith <- serve() }()
+			exchange := newExchange(t, get("/"))
+			done := forwardInBackground(ctx, route, exchange)
+			reader := bufio.NewReader(upstreamEnd)
+			testutil.Must(readRequest(reader))
 
-			dial := func(context.Context, string, string) (net.Conn, error) { return socket, nil }
-			config := configFor("http://"+port.Addr().String(), attempts(0))
-			u := newTestProxy(t, pool.Options{Dial: dial}).Forwarder("", config)
-			ex := newExchange(t, get("/"))
-			if _, err := u.Forward(ctx, ex); !errors.Is(err, tc.wantErr) {
-				t.Errorf("got %v, want %v", err, tc.wantErr)
+			testutil.Must(io.WriteString(upstreamEnd, test.upstreamSends))
+			if test.clientLeaves {
+				cancel()
 			}
-			_ = ex.Response.CloseBodyStream()
+			if test.timeIsUp {
+				// Expire the deadline now. A short timeout_ms could expire before the request is sent.
+				_ = gatewayEnd.SetDeadline(time.Unix(1, 0))
+			}
+			if err := <-done; !errors.Is(err, test.wantErr) {
+				t.Errorf("got %v, want %v", err, test.wantErr)
+			}
+			_ = exchange.Response.CloseBodyStream()
 
-			if err := <-closedWith; !errors.Is(err, syscall.ECONNRESET) {
+			if _, err := reader.ReadByte(); !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("the upstream got %v, want a reset", err)
 			}
 		})
 	}
-
-	f(testCase{name: "the client disconnects before the response", abort: true, wantErr: context.Canceled})
-	f(testCase{
-		name:     "the client disconnects during the response",
-		response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n",
-	})
-	f(testCase{name: "the request times out", timeOut: true, wantErr: ErrTimeout})
 }
 
-// One client can use a quarter of the connections of an upstream.
+// One client can use a quarter of the connections of an upstream, which is 2 of 8 here.
 func TestOneClientCannotUseAllConnections(t *testing.T) {
 	t.Parallel()
-	up, release := hold(t)
-	b := newTestProxy(t, pool.Options{})
-	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 8, IdleTimeoutMS: 30_000} }))
-	b.Retain([]*Forwarder{u})
-	send := func(client string) chan error {
-		ex := newExchange(t, get("/"))
-		done := make(chan error, 1)
-		ex.Client.LimitAddr = netip.MustParseAddr(client)
-		go func() {
-			_, err := u.Forward(t.Context(), ex)
-			done <- err
-		}()
-		return done
+	upstream, release := startBlockedUpstream(t)
+	defer release()
+	proxy := newTestProxy(t, pool.Options{})
+	route := newRoute(proxy, upstream.url, withConnections(pool.ConnectionsConfig{Max: 8, IdleTimeoutMS: 30_000}))
+	activate(proxy, route)
+	var blocked []<-chan error
+	startRequest := func(clientIP string) {
+		blocked = append(blocked, forwardInBackground(t.Context(), route, newExchangeFrom(t, clientIP, get("/"))))
 	}
-	slow := []chan error{send("192.0.2.1"), send("192.0.2.1")}
-	testutil.Eventually(t, "the first client has two connections", func() bool { return up.connections() == 2 })
-	if err := <-send("192.0.2.1"); !errors.Is(err, ErrClientLimit) {
-		t.Errorf("the third request of the client: got %v, want %v", err, ErrClientLimit)
+
+	startRequest(attackerIPv4)
+	startRequest(attackerIPv4)
+	testutil.Eventually(t, "the attacker has two connections", func() bool { return upstream.connections() == 2 })
+	if err := getFrom(t, route, attackerIPv4, "/"); !errors.Is(err, ErrClientLimit) {
+		t.Errorf("the third request of the attacker: got %v, want %v", err, ErrClientLimit)
 	}
-	slow = append(slow, send("192.0.2.2"))
-	testutil.Eventually(t, "the other client has a connection", func() bool { return up.connections() == 3 })
+
+	startRequest(userIP)
+	testutil.Eventually(t, "the user has a connection too", func() bool { return upstream.connections() == 3 })
+
+	// The limit leaves no trace once the requests have ended.
 	release()
-	for _, done := range slow {
+	for _, done := range blocked {
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
 	}
-	if err := <-send("192.0.2.1"); err != nil {
-		t.Errorf("after its requests have ended: %v", err)
+	if err := getFrom(t, route, attackerIPv4, "/"); err != nil {
+		t.Errorf("after its requests have ended, the attacker got %v", err)
 	}
-	checkBreaker(t, b, "closed")
+	checkBreaker(t, proxy, "closed")
 }
 
-// A browser's GET subscription costs a backend almost nothing, whereas a language model's streamed answer is expensive.
+// A browser's GET subscription costs a backend almost nothing, whereas a language model's streamed answer to a POST is
+// expensive. So only the POST counts toward the client's quarter of the connections, which is 2 of 8 here.
 func TestEventStreamsThatAreWorkCountAsConnections(t *testing.T) {
 	t.Parallel()
-	const response = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n" +
+	const endlessStream = "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n" +
 		"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n"
-	up := startTestServer(t, always(response))
-	b := newTestProxy(t, pool.Options{})
-	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 8, IdleTimeoutMS: 30_000} }))
-	b.Retain([]*Forwarder{u})
-	send := func(method string, want error) {
-		t.Helper()
-		ex := newExchange(t, request(method, "/"))
-		ex.Client.LimitAddr = netip.MustParseAddr("192.0.2.1")
-		if _, err := u.Forward(t.Context(), ex); !errors.Is(err, want) {
-			t.Errorf("%s: got %v, want %v", method, err, want)
+	upstream := startUpstream(t, always(endlessStream))
+	proxy := newTestProxy(t, pool.Options{})
+	route := newRoute(proxy, upstream.url, withConnections(pool.ConnectionsConfig{Max: 8, IdleTimeoutMS: 30_000}))
+	activate(proxy, route)
+	openStream := func(method string) error {
+		exchange := newExchangeFrom(t, userIP, request(method, "/"))
+		t.Cleanup(func() { _ = exchange.Response.CloseBodyStream() })
+		_, err := route.Forward(t.Context(), exchange)
+		return err
+	}
+
+	for i, method := range []string{"GET", "GET", "GET", "GET", "POST", "POST"} {
+		if err := openStream(method); err != nil {
+			t.Errorf("stream %d, a %s: got %v, want a response", i+1, method, err)
 		}
-		t.Cleanup(func() { _ = ex.Response.CloseBodyStream() })
 	}
-	for range 4 {
-		send("GET", nil)
+
+	if err := openStream("POST"); !errors.Is(err, ErrClientLimit) {
+		t.Errorf("the third POST: got %v, want %v", err, ErrClientLimit)
 	}
-	send("POST", nil)
-	send("POST", nil)
-	send("POST", ErrClientLimit)
 }
 
 // Several people can wait for a long report. While the backend responds to others, their timeouts say nothing about it.
 func TestSlowResponsesDoNotOpenBreaker(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		up := newMemoryBackend(func(_ int, head string) string {
-			if strings.HasPrefix(head, "GET /report") {
+		upstream := newMemoryUpstream(func(_ int, request string) string {
+			if strings.HasPrefix(request, "GET /report") {
 				time.Sleep(time.Second)
 			}
-			return ok
+			return okResponse
 		})
-		b := newProxy(pool.Options{Dial: up.dial})
-		defer end(b)
-		u := b.Forwarder("", configFor(up.url))
-		reports := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS = 200 }))
-		waitForReport := func(client byte, meanwhile func()) {
-			ex := newExchange(t, get("/report"))
-			ex.Client.LimitAddr = netip.AddrFrom4([4]byte{192, 0, 2, client})
-			done := make(chan error)
-			go func() {
-				_, err := reports.Forward(context.Background(), ex)
-				done <- err
-			}()
+		proxy := newProxy(pool.Options{Dial: upstream.dial})
+		defer closeAndWait(proxy)
+		pages := newRoute(proxy, upstream.url)
+		reports := newRoute(proxy, upstream.url, withTimeoutMS(200)) // has the same backend and breaker
+
+		startReport := func(client int) <-chan error {
+			exchange := newExchangeFrom(t, fmt.Sprint("192.0.2.", client), get("/report"))
+			done := forwardInBackground(context.Background(), reports, exchange)
 			time.Sleep(time.Millisecond) // until the upstream has the request
-			meanwhile()
-			if err := <-done; !errors.Is(err, ErrTimeout) || !strings.Contains(err.Error(), "timeout_ms is 200") {
+			return done
+		}
+		checkTimesOut := func(report <-chan error) {
+			t.Helper()
+			if err := <-report; !errors.Is(err, ErrTimeout) || !strings.Contains(err.Error(), "timeout_ms is 200") {
 				t.Errorf("got %v, want a timeout that names its key", err)
 			}
 		}
-		for client := range byte(10) {
-			waitForReport(client, func() { forward(t, u, newExchange(t, get("/"))) })
+
+		// Ten reports time out, each while another request succeeds.
+		for client := range 10 {
+			report := startReport(client)
+			mustGet(t, pages, "/")
+			checkTimesOut(report)
 		}
-		checkBreaker(t, b, "closed")
-		time.Sleep(5 * time.Second) // the last success expires
-		for client := range byte(5) {
-			waitForReport(client, func() {})
+		checkBreaker(t, proxy, "closed")
+
+		// A success excuses failures for 5 s. After that, five timeouts open the breaker.
+		time.Sleep(5 * time.Second)
+		for client := range 5 {
+			checkTimesOut(startReport(client))
 		}
-		checkBreaker(t, b, "open")
+		checkBreaker(t, proxy, "open")
 	})
 }
 
@@ -443,41 +451,28 @@ func TestConnectionIsResetIfABodyMayFollow(t *testing.T) {
 	t.Parallel()
 	f := func(method, response string) {
 		t.Run(testutil.CaseName(method, response), func(t *testing.T) {
-			port, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				t.Fatal(err)
+			listener := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
+			defer listener.Close()
+			proxy := newProxy(pool.Options{})
+			route := newRoute(proxy, "http://"+listener.Addr().String())
+
+			done := forwardInBackground(t.Context(), route, newExchange(t, request(method, "/")))
+			upstreamEnd := testutil.Must(listener.Accept())
+			defer upstreamEnd.Close()
+			reader := bufio.NewReader(upstreamEnd)
+			testutil.Must(readRequest(reader))
+			testutil.Must(io.WriteString(upstreamEnd, response))
+			if err := <-done; err != nil {
+				t.Error(err)
 			}
-			defer port.Close()
+			proxy.Close() // if the connection was pooled after all, this closes it without a reset
 
-			serve := func() error {
-				conn, err := port.Accept()
-				if err != nil {
-					return err
-				}
-				defer conn.Close()
-
-				reader := bufio.NewReader(conn)
-				if _, err := readHead(reader); err != nil {
-					return err
-				}
-				if _, err := io.WriteString(conn, response); err != nil {
-					return err
-				}
-				_, err = reader.ReadByte()
-				return err
-			}
-			closedWith := make(chan error, 1)
-			go func() { closedWith <- serve() }()
-
-			p := newProxy(pool.Options{})
-			forward(t, p.Forwarder("", configFor("http://"+port.Addr().String())), newExchange(t, request(method, "/")))
-			p.Close() // closes a pooled connection without a reset
-
-			if err := <-closedWith; !errors.Is(err, syscall.ECONNRESET) {
+			if _, err := reader.ReadByte(); !errors.Is(err, syscall.ECONNRESET) {
 				t.Errorf("the upstream got %v, want a reset", err)
 			}
 		})
 	}
+
 	f("HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 40\r\n\r\n")
 	f("HEAD", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
 	f("HEAD", "HTTP/1.1 200 OK\r\n\r\n")

@@ -27,77 +27,82 @@ func (c lateConn) Read(p []byte) (int, error) {
 }
 
 // The server is busy for 40 s: over HTTP/1.1 before it accepts a connection, and over HTTP/2 before its SETTINGS.
-func TestConnectTimeout(t *testing.T) {
+func TestConnectTimeoutDecidesWhetherABusyServerIsReached(t *testing.T) {
 	t.Parallel()
 	const busy = 40 * time.Second
-
-	for name, c := range map[string]struct {
-		scheme    string
-		timeoutMS int
-		replaced  time.Duration
-		wantErr   bool
+	tests := []struct {
+		name             string
+		scheme           string
+		connectTimeoutMS int           // of the route, or 0 for the default of 2 s
+		exchangeTimeout  time.Duration // replaces the route's timeout for one request
+		wantErr          string
 	}{
-		"default":             {scheme: "http", wantErr: true},
-		"default with HTTP/2": {scheme: "h2c", wantErr: true},
-		"raised":              {scheme: "http", timeoutMS: 41_000},
-		"raised with HTTP/2":  {scheme: "h2c", timeoutMS: 41_000},
-		"replaced":            {scheme: "http", replaced: time.Minute},
-	} {
-		t.Run(name, func(t *testing.T) {
+		{name: "the default", scheme: "http", wantErr: "connections.connect_timeout_ms is 2000"},
+		{name: "the default for HTTP2", scheme: "h2c", wantErr: "connections.connect_timeout_ms is 2000"},
+		{name: "raised", scheme: "http", connectTimeoutMS: 41_000},
+		{name: "raised for HTTP2", scheme: "h2c", connectTimeoutMS: 41_000},
+		{name: "raised for one request", scheme: "http", exchangeTimeout: time.Minute},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				defer time.Sleep(2 * time.Minute) // until all connections have ended
 
-				port := pipes.Listen()
+				listener := pipes.Listen()
 				server := &http.Server{Handler: http.NotFoundHandler(), Protocols: new(http.Protocols)}
 				server.Protocols.SetHTTP1(true)
 				server.Protocols.SetUnencryptedHTTP2(true)
-				go func() { _ = server.Serve(port) }()
+				go func() { _ = server.Serve(listener) }()
 				defer server.Close()
 
 				readyAt := time.Now().Add(busy)
-				p := newProxy(pool.Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-					if c.scheme == "http" && !deadline.Sleep(ctx, busy) {
+				dialBusyServer := func(ctx context.Context, network, addr string) (net.Conn, error) {
+					if test.scheme == "http" && !deadline.Sleep(ctx, busy) {
 						return nil, ctx.Err()
 					}
-					conn, err := port.Dial(ctx, network, addr)
+					conn, err := listener.Dial(ctx, network, addr)
 					return lateConn{conn, readyAt}, err
-				}})
-				defer p.Close()
-
-				config := configFor(c.scheme + "://192.0.2.1")
-				config.TimeoutMS = 120_000
-				config.Connections.SetDefaults()
-				if c.timeoutMS > 0 {
-					config.Connections.ConnectTimeoutMS = c.timeoutMS
 				}
-				ex := newExchange(t, get("/"))
-				ex.ConnectTimeout = c.replaced
+				proxy := newProxy(pool.Options{Dial: dialBusyServer})
+				defer proxy.Close()
 
-				_, err := p.Forwarder("", config).Forward(t.Context(), ex)
-				namesKey := errors.Is(err, ErrUpstream) && strings.Contains(err.Error(), "connections.connect_timeout_ms is 2000")
-				if (err != nil) != c.wantErr || namesKey != c.wantErr {
-					t.Errorf("got %v; want an error that names the key: %v", err, c.wantErr)
+				config := configFor(test.scheme+"://192.0.2.1", withTimeoutMS(120_000))
+				config.Connections.SetDefaults()
+				if test.connectTimeoutMS > 0 {
+					config.Connections.ConnectTimeoutMS = test.connectTimeoutMS
+				}
+				exchange := newExchange(t, get("/"))
+				exchange.ConnectTimeout = test.exchangeTimeout
+
+				_, err := addRoute(proxy, config).Forward(t.Context(), exchange)
+
+				if test.wantErr == "" {
+					if err != nil {
+						t.Errorf("got %v, want a response", err)
+					}
+				} else if !errors.Is(err, ErrUpstream) || !strings.Contains(err.Error(), test.wantErr) {
+					t.Errorf("got %v, want an upstream error that says %q", err, test.wantErr)
 				}
 			})
 		})
 	}
 }
 
+// The backoff stops doubling at 10 s, but that must not shorten a retry.backoff_ms that is longer from the start.
 func TestLongBackoffIsNotCutShort(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		p := newProxy(pool.Options{Dial: newMemoryBackend(always("")).dial, Rand: func() float64 { return 0.99 }})
-		defer time.Sleep(time.Minute)
-		defer p.Close()
-
-		config := configFor("http://192.0.2.1", attempts(1))
-		config.TimeoutMS = 120_000
+		upstream := newMemoryUpstream(always(hangUp))
+		proxy := newProxy(pool.Options{Dial: upstream.dial, Rand: fixedRand(0.99)})
+		defer closeAndWait(proxy)
+		config := configFor(upstream.url, withRetries(1), withTimeoutMS(120_000))
 		config.Retry.BackoffMS = 30_000
 
-		began := time.Now()
-		_, _ = p.Forwarder("", config).Forward(t.Context(), newExchange(t, get("/")))
-		if took := time.Since(began); took < 29*time.Second {
-			t.Errorf("the retry came after %v, want about 30 s", took)
+		start := time.Now()
+		_, _ = tryGet(t, addRoute(proxy, config), "/")
+
+		if took := time.Since(start); took < 29*time.Second {
+			t.Errorf("the retry came after %v, want 0.99 of 30 s", took)
 		}
 	})
 }

@@ -3,80 +3,96 @@ package proxy
 import (
 	"bufio"
 	"bytes"
+	"io"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// Caches calculate the age of a response from its Date. If the gateway replaced it, old responses would look new.
+// Caches calculate the age of a response from its Date. If the gateway replaced it, old responses would look new. It
+// adds a Date only if there is none, and in both cases the rest of the response stays as it is.
 func TestDateOfTheUpstreamIsKept(t *testing.T) {
 	t.Parallel()
-	const old = "Sun, 06 Nov 1994 08:49:37 GMT"
-	now := time.Date(2026, 12, 24, 18, 0, 0, 0, time.UTC)
-	handler := func(w http.ResponseWriter, r *http.Request) {
-		w.Header()["Date"] = nil
-		if r.URL.Path == "/old" {
-			w.Header().Set("Date", old)
-		}
-		w.Header().Add("Vary", "A")
-		w.Header().Add("Vary", "B")
-		http.SetCookie(w, &http.Cookie{Name: "a", Value: "b"})
-		w.WriteHeader(http.StatusNotFound)
-		_, _ = w.Write([]byte("body"))
-	}
-	http1 := startTestServer(t, func(_ int, head string) string {
+	const oldDate = "Sun, 06 Nov 1994 08:49:37 GMT"
+	now := func() time.Time { return time.Date(2026, 12, 24, 18, 0, 0, 0, time.UTC) }
+
+	// Both upstreams send oldDate for /dated, and no Date for other paths.
+	http1 := startUpstream(t, func(_ int, request string) string {
 		date := ""
-		if strings.Contains(head, "/old") {
-			date = "Date: " + old + "\r\n"
+		if strings.HasPrefix(request, "GET /dated") {
+			date = "Date: " + oldDate + "\r\n"
 		}
 		return "HTTP/1.1 404 Not Found\r\n" + date +
 			"Vary: A\r\nVary: B\r\nSet-Cookie: a=b\r\nTransfer-Encoding: chunked\r\nTrailer: X-T\r\n\r\n" +
 			"4\r\nbody\r\n0\r\nX-T: 1\r\n\r\n"
 	})
-	http2, _ := http2Upstream(t, false, handler)
-	for name, url := range map[string]string{"HTTP1": http1.url, "HTTP2": http2} {
-		t.Run(name, func(t *testing.T) {
-			u := newTestProxy(t, pool.Options{Now: func() time.Time { return now }}).Forwarder("", configFor(url))
-			for _, path := range []string{"/old", "/new"} {
-				ex := newExchange(t, get(path))
-				forward(t, u, ex)
-				var sent bytes.Buffer
-				if _, err := ex.Response.WriteTo(&sent); err != nil {
-					t.Fatal(err)
-				}
-				got, err := http.ReadResponse(bufio.NewReader(&sent), nil)
-				if err != nil {
-					t.Fatal(err)
-				}
-				dates := got.Header.Values("Date")
-				if len(dates) != 1 || (dates[0] == old) != (path == "/old") {
-					t.Errorf("%s%s: the client gets the dates %q", url, path, dates)
-				}
-				if got.StatusCode != 404 || len(got.Header.Values("Vary")) != 2 || len(got.Cookies()) != 1 ||
-					string(ex.Response.Body()) != "body" {
-					t.Errorf("%s%s: the response has changed: %v", url, path, got)
-				}
-				if trailer := ex.Response.Header.Peek("X-T"); url == http1.url && string(trailer) != "1" {
-					t.Errorf("%s%s: the trailer is %q", url, path, trailer)
-				}
+	http2URL, _ := startH2CUpstream(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header()["Date"] = nil
+		if r.URL.Path == "/dated" {
+			w.Header().Set("Date", oldDate)
+		}
+		w.Header()["Vary"] = []string{"A", "B"}
+		w.Header().Set("Set-Cookie", "a=b")
+		w.WriteHeader(http.StatusNotFound)
+		_, _ = io.WriteString(w, "body")
+	})
+	proxy := newTestProxy(t, pool.Options{Now: now})
+
+	tests := []struct {
+		name string
+		url  string
+		path string
+
+		wantOldDate bool
+		wantTrailer string
+	}{
+		{name: "HTTP1 with a date", url: http1.url, path: "/dated", wantOldDate: true, wantTrailer: "1"},
+		{name: "HTTP1 without a date", url: http1.url, path: "/undated", wantTrailer: "1"},
+		{name: "HTTP2 with a date", url: http2URL, path: "/dated", wantOldDate: true},
+		{name: "HTTP2 without a date", url: http2URL, path: "/undated"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			exchange := newExchange(t, get(test.path))
+			forward(t, newRoute(proxy, test.url), exchange)
+
+			// fasthttp can add a Date of its own while it writes a response, so look at what it writes.
+			var wire bytes.Buffer
+			testutil.Must(exchange.Response.WriteTo(&wire))
+			got := testutil.Must(http.ReadResponse(bufio.NewReader(&wire), nil))
+			if dates := got.Header.Values("Date"); len(dates) != 1 || (dates[0] == oldDate) != test.wantOldDate {
+				t.Errorf("the client gets the dates %q; want one, which is the old one: %t", dates, test.wantOldDate)
+			}
+
+			if got.StatusCode != 404 || len(got.Header.Values("Vary")) != 2 || len(got.Cookies()) != 1 {
+				t.Errorf("got %d with %v, want 404 with two Vary and one cookie", got.StatusCode, got.Header)
+			}
+			if body := string(exchange.Response.Body()); body != "body" {
+				t.Errorf("got the body %q, want %q", body, "body")
+			}
+			if trailer := string(exchange.Response.Header.Peek("X-T")); trailer != test.wantTrailer {
+				t.Errorf("got the trailer %q, want %q", trailer, test.wantTrailer)
 			}
 		})
 	}
 }
 
-// A response of the gateway itself has the current time.
+// After a failure, the gateway writes its own error into the response, which has no upstream to take a Date from.
 func TestErrorsHaveTheCurrentDate(t *testing.T) {
 	t.Parallel()
-	up := startTestServer(t, func(int, string) string { return "" })
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
-	ex := newExchange(t, get("/"))
-	if _, err := u.Forward(t.Context(), ex); err == nil {
-		t.Fatal("want an error")
+	upstream := startUpstream(t, always(hangUp))
+	exchange := newExchange(t, get("/"))
+
+	_, err := newTestRoute(t, upstream.url).Forward(t.Context(), exchange)
+
+	if err == nil {
+		t.Fatal("got a response, want an error")
 	}
-	if sent := ex.Response.Header.String(); !strings.Contains(sent, "\r\nDate: ") {
-		t.Errorf("the client gets no date: %q", sent)
+	if head := exchange.Response.Header.String(); !strings.Contains(head, "\r\nDate: ") {
+		t.Errorf("the client gets no date: %q", head)
 	}
 }

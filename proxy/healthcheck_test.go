@@ -14,210 +14,220 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
-// servedBy sends four requests and returns which backends received them.
-func servedBy(t *testing.T, u *Forwarder) string {
+// checkServedBy sends four requests, and checks which backends get any of them. The requests may fail there.
+func checkServedBy(t *testing.T, route *Forwarder, want ...string) {
 	t.Helper()
-	seen := map[string]bool{}
+	var got []string
 	for range 4 {
-		res, err := u.Forward(t.Context(), newExchange(t, get("/")))
+		result, err := tryGet(t, route, "/")
 		if err != nil && !errors.Is(err, ErrUpstream) {
 			t.Error(err)
 		}
-		seen[res.Upstream] = true
+		got = append(got, result.Upstream)
 	}
-	var out []string
-	for _, a := range []string{backendA, backendB} {
-		if seen[a] {
-			out = append(out, a)
-		}
+
+	if used := slices.Compact(slices.Sorted(slices.Values(got))); !slices.Equal(used, want) {
+		t.Errorf("the requests went to %q, want %q", got, want)
 	}
-	return strings.Join(out, " ")
 }
 
+// passTime lets virtual time pass, and waits for the health checks that are due by then.
+func passTime(duration time.Duration) {
+	time.Sleep(duration)
+	synctest.Wait()
+}
+
+// There is one check a second. Two failed checks in a row remove a backend, and two good ones restore it.
 func TestHealthChecksRemoveAndRestoreBackends(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newFakeNetwork(backendA, backendB)
-		b, u := checkedBackends(w, nil)
-		defer end(b)
+		network := newFakeNetwork(backendA, backendB)
+		proxy, route := newHealthCheckedRoute(network, nil)
+		defer closeAndWait(proxy)
+		passTime(2 * time.Second)
+		checkServedBy(t, route, backendA, backendB)
 
-		type step struct {
-			name   string
-			status int // the status of backendA, see fakeNetwork
-			after  time.Duration
-			want   string
-		}
-		check := func(tc step) {
-			t.Helper()
-			w.set(backendA, tc.status)
-			time.Sleep(tc.after)
-			synctest.Wait()
-			if got := servedBy(t, u); got != tc.want {
-				t.Errorf("%s: served by %s, want %s", tc.name, got, tc.want)
-			}
-		}
+		network.setStatus(backendA, 503)
+		passTime(time.Second)
+		checkServedBy(t, route, backendA, backendB)
+		passTime(time.Second)
+		checkServedBy(t, route, backendB)
 
-		const both = backendA + " " + backendB
-		// The first check runs after 0.5 s, the others follow every second.
-		check(step{name: "at first", status: 200, after: 2 * time.Second, want: both})
-		check(step{name: "one failed check", status: 503, after: time.Second, want: both})
-		check(step{name: "two failed checks", status: 503, after: time.Second, want: backendB})
-		check(step{name: "one good check", status: 200, after: time.Second, want: backendB})
-		check(step{name: "a relapse", status: 404, after: time.Second, want: backendB})
-		check(step{name: "two good checks", status: 302, after: 2 * time.Second, want: both})
-		check(step{name: "silence", status: -1, after: 3 * time.Second, want: backendB})
-		check(step{name: "back again", status: 204, after: 3 * time.Second, want: both})
-		check(step{name: "refused connections", status: 0, after: 2 * time.Second, want: backendB})
+		// One good check is not enough, and a 404 is a failure too.
+		network.setStatus(backendA, 200)
+		passTime(time.Second)
+		checkServedBy(t, route, backendB)
+		network.setStatus(backendA, 404)
+		passTime(time.Second)
+		checkServedBy(t, route, backendB)
+
+		// A redirect is a good check.
+		network.setStatus(backendA, 302)
+		passTime(2 * time.Second)
+		checkServedBy(t, route, backendA, backendB)
+
+		network.setStatus(backendA, neverResponds)
+		passTime(3 * time.Second) // two checks, and their timeouts
+		checkServedBy(t, route, backendB)
+
+		network.setStatus(backendA, 204)
+		passTime(3 * time.Second)
+		checkServedBy(t, route, backendA, backendB)
+
+		network.setStatus(backendA, refusesConnections)
+		passTime(2 * time.Second)
+		checkServedBy(t, route, backendB)
 	})
 }
 
-func TestHealthCheckRequest(t *testing.T) {
+func TestEachAddressGetsOneHealthCheckPerInterval(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newFakeNetwork(backendA, backendB)
-		b, _ := checkedBackends(w, nil)
-		defer end(b)
-		time.Sleep(10 * time.Second)
-		synctest.Wait()
+		network := newFakeNetwork(backendA, backendB)
+		proxy, _ := newHealthCheckedRoute(network, nil)
+		defer closeAndWait(proxy)
+
+		passTime(10 * time.Second)
+
+		const want = "GET /health?full HTTP/1.1\nUser-Agent: gateway-health-check\nHost: users\nConnection: close\n\n"
 		for _, addr := range []string{backendA, backendB} {
-			heads := w.heads(addr)
-			if len(heads) != 11 { // the first one at once
-				t.Errorf("%s received %d health checks in ten seconds", addr, len(heads))
+			checks := network.received(addr)
+			if len(checks) != 11 { // one at once, and then one a second
+				t.Fatalf("%s received %d health checks in ten seconds, want 11", addr, len(checks))
 			}
-			want := "GET /health?full HTTP/1.1\nUser-Agent: gateway-health-check\nHost: users\nConnection: close\n\n"
-			if heads[0] != want {
-				t.Errorf("got %q", heads[0])
+			if checks[0] != want {
+				t.Errorf("%s received %q, want %q", addr, checks[0], want)
 			}
 		}
 	})
 }
 
+// An upstream may reject a check that lacks the Host or the API key of the route's requests. Each step adds a setting
+// that takes precedence over the earlier ones.
 func TestHealthCheckLooksLikeARequest(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newFakeNetwork(backendA)
-		b := newProxy(pool.Options{Dial: w.dial})
-		defer end(b)
-		c := configFor("", several(WeightedURL{URL: "http://" + backendA}))
-		c.HealthCheck = &pool.HealthCheckConfig{Path: "/", IntervalMS: 1000, TimeoutMS: 300}
-		reload := func(want ...string) {
+		network := newFakeNetwork(backendA)
+		proxy := newProxy(pool.Options{Dial: network.dial})
+		defer closeAndWait(proxy)
+		config := configForAll([]string{"http://" + backendA})
+		config.HealthCheck = &pool.HealthCheckConfig{Path: "/", IntervalMS: 1000, TimeoutMS: 300}
+		routeHosts := []string{"*.example.com", "shop.example.com"}
+
+		// reloadAndCheckHeaders activates config, and checks the header lines of a later health check, in any order.
+		reloadAndCheckHeaders := func(want ...string) {
 			t.Helper()
-			b.Retain([]*Forwarder{b.Forwarder("", c, "*.example.com", "shop.example.com")})
-			time.Sleep(2 * time.Second)
-			synctest.Wait()
-			heads := w.heads(backendA)
-			got := strings.Split(strings.TrimSpace(heads[len(heads)-1]), "\n")[1:]
+			activate(proxy, proxy.Forwarder("", config, routeHosts...))
+			passTime(2 * time.Second)
+
+			checks := network.received(backendA)
+			got := strings.Split(strings.TrimSpace(checks[len(checks)-1]), "\n")[1:]
 			want = append(want, "Connection: close", "User-Agent: gateway-health-check")
 			slices.Sort(got)
-			if !slices.Equal(got, slices.Sorted(slices.Values(want))) {
+			slices.Sort(want)
+			if !slices.Equal(got, want) {
 				t.Errorf("got %q, want %q", got, want)
 			}
 		}
-		reload("Host: " + backendA)
-		c.PreserveHost = true
-		reload("Host: shop.example.com")
-		c.UpstreamHost = "bucket"
-		reload("Host: bucket")
-		c.HealthCheck.Host = "own"
-		reload("Host: own")
-		c.RequestHeaders.Set = map[string]secret.String{"X-Key": "route", "X-List": "a", "X-User": "is {user}"}
-		reload("Host: own", "X-Key: route", "X-List: a")
-		c.Upstreams[0].RequestHeaders.Set = map[string]secret.String{"X-Key": "entry"}
-		c.Upstreams[0].RequestHeaders.Add = map[string]secret.String{"X-List": "b"}
-		reload("Host: own", "X-Key: entry", "X-List: a, b")
-		for _, key := range []secret.String{"old", "new{ip}"} {
-			c.HealthCheck.Headers = map[string]secret.String{"x-key": key}
-			reload("Host: own", "X-Key: "+string(key), "X-List: a, b")
-		}
+		reloadAndCheckHeaders("Host: " + backendA)
+
+		config.PreserveHost = true // uses the route's host that is no wildcard
+		reloadAndCheckHeaders("Host: shop.example.com")
+
+		config.UpstreamHost = "bucket"
+		reloadAndCheckHeaders("Host: bucket")
+
+		config.HealthCheck.Host = "own"
+		reloadAndCheckHeaders("Host: own")
+
+		// A check has no user, so X-User is left out.
+		config.RequestHeaders.Set = map[string]secret.String{"X-Key": "route", "X-List": "a", "X-User": "is {user}"}
+		reloadAndCheckHeaders("Host: own", "X-Key: route", "X-List: a")
+
+		config.Upstreams[0].RequestHeaders.Set = map[string]secret.String{"X-Key": "entry"}
+		config.Upstreams[0].RequestHeaders.Add = map[string]secret.String{"X-List": "b"}
+		reloadAndCheckHeaders("Host: own", "X-Key: entry", "X-List: a, b")
+
+		// The check's own headers are sent as they are written, even with braces.
+		config.HealthCheck.Headers = map[string]secret.String{"x-key": "old"}
+		reloadAndCheckHeaders("Host: own", "X-Key: old", "X-List: a, b")
+		config.HealthCheck.Headers = map[string]secret.String{"x-key": "new{ip}"}
+		reloadAndCheckHeaders("Host: own", "X-Key: new{ip}", "X-List: a, b")
 	})
 }
 
+// If all checks fail, the check itself may be wrong. Envoy calls this panic mode.
 func TestUnhealthyBackendsAreUsedIfAllAre(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newFakeNetwork(backendA, backendB)
-		reg := prometheus.NewRegistry()
-		b, u := checkedBackends(w, reg)
-		defer end(b)
-		w.set(backendA, 503)
-		w.set(backendB, 503)
-		time.Sleep(3 * time.Second)
-		synctest.Wait()
-		if got := servedBy(t, u); got != backendA+" "+backendB {
-			t.Errorf("served by %q", got)
+		network := newFakeNetwork(backendA, backendB)
+		registry := prometheus.NewRegistry()
+		proxy, route := newHealthCheckedRoute(network, registry)
+		defer closeAndWait(proxy)
+
+		network.setStatus(backendA, 503)
+		network.setStatus(backendB, 503)
+		passTime(3 * time.Second)
+		checkServedBy(t, route, backendA, backendB)
+		if got := sumMetric(registry, "gateway_upstream_panic_picks_total"); got != 4 {
+			t.Errorf("got %v panic picks, want one for each of the 4 requests", got)
 		}
-		if got := sumOf(t, reg, "gateway_upstream_panic_picks_total"); got != 4 {
-			t.Errorf("%v panic picks, want 4", got)
-		}
-		w.set(backendB, 200)
-		time.Sleep(3 * time.Second)
-		synctest.Wait()
-		if got := servedBy(t, u); got != backendB {
-			t.Errorf("served by %q, want the one that recovered", got)
-		}
+
+		network.setStatus(backendB, 200)
+		passTime(3 * time.Second)
+		checkServedBy(t, route, backendB)
 	})
 }
 
 func TestReloadChangesHealthChecks(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := newFakeNetwork(backendA, backendB)
-		reg := prometheus.NewRegistry()
-		b, u := checkedBackends(w, reg)
-		w.set(backendA, 503)
-		time.Sleep(3 * time.Second)
+		network := newFakeNetwork(backendA, backendB)
+		registry := prometheus.NewRegistry()
+		proxy, route := newHealthCheckedRoute(network, registry)
+		defer closeAndWait(proxy)
+		network.setStatus(backendA, 503)
+		passTime(3 * time.Second)
+		if got := sumMetric(registry, "gateway_upstream_healthy"); got != 1 {
+			t.Errorf("the gauge shows %v healthy backends, want 1 of 2", got)
+		}
+
+		// After a reload without changes, backendA is still unhealthy.
+		activate(proxy, addRoute(proxy, route.config))
+		checkServedBy(t, route, backendB)
+
+		// Another interval does not make it healthy either.
+		slower := route.config
+		slower.HealthCheck = new(*route.config.HealthCheck)
+		slower.HealthCheck.IntervalMS *= 2
+		activate(proxy, addRoute(proxy, slower))
+		checkServedBy(t, route, backendB)
+
+		// If the health check is removed, its results do not count and no more checks are sent.
 		synctest.Wait()
-		if sumOf(t, reg, "gateway_upstream_healthy") != 1 {
-			t.Error("the gauge does not show one healthy of two")
-		}
-
-		// A reload without changes keeps the results and the timing of the checks.
-		b.Retain([]*Forwarder{b.Forwarder("", u.config)})
-		if got := servedBy(t, u); got != backendB {
-			t.Errorf("after an equal configuration served by %q", got)
-		}
-
-		// Other settings do not make a backend healthy.
-		slower := u.config
-		check := *u.config.HealthCheck
-		check.IntervalMS *= 2
-		slower.HealthCheck = &check
-		b.Retain([]*Forwarder{b.Forwarder("", slower)})
-		if got := servedBy(t, u); got != backendB {
-			t.Errorf("after a change of the interval served by %q", got)
-		}
-
-		synctest.Wait()
-		asked := len(w.heads(backendA))
-
-		// If health checks are removed, their results do not count and no more checks are sent.
-		without := u.config
-		without.HealthCheck = nil
-		other := b.Forwarder("", without)
-		b.Retain([]*Forwarder{other})
+		before := len(network.received(backendA))
+		withoutChecks := route.config
+		withoutChecks.HealthCheck = nil
+		unchecked := addRoute(proxy, withoutChecks)
+		activate(proxy, unchecked)
 		time.Sleep(5 * time.Second) // until slow start has ended
-		if got := servedBy(t, other); got != backendA+" "+backendB {
-			t.Errorf("without checks served by %q", got)
+		checkServedBy(t, unchecked, backendA, backendB)
+		passTime(10 * time.Second)
+		if got := len(network.received(backendA)) - before; got != 2 {
+			t.Errorf("backendA got %d more requests, want only its 2 of the 4 from checkServedBy", got)
 		}
-		time.Sleep(10 * time.Second)
-		synctest.Wait()
-		if got := len(w.heads(backendA)) - asked; got != 2 {
-			t.Errorf("%d more requests, want the two of servedBy alone", got)
-		}
-		if sumOf(t, reg, "gateway_upstream_healthy") != 0 {
-			t.Error("the gauge outlives the checks")
+		if got := sumMetric(registry, "gateway_upstream_healthy"); got != 0 {
+			t.Errorf("without checks, the gauge shows %v healthy backends, want 0", got)
 		}
 
-		b.Retain([]*Forwarder{u})
-		time.Sleep(time.Second)
-		synctest.Wait() // a check is due at this moment
-		b.Retain(nil)   // no route uses the upstream, so its checks end
-		asked = len(w.heads(backendA))
-		time.Sleep(10 * time.Second)
-		synctest.Wait()
-		if got := len(w.heads(backendA)); got != asked {
-			t.Errorf("%d health checks after the upstream was removed", got-asked)
+		// The checks begin again, and end when no route uses the upstream.
+		activate(proxy, route)
+		passTime(time.Second)
+		proxy.Retain(nil)
+		before = len(network.received(backendA))
+		passTime(10 * time.Second)
+		if got := len(network.received(backendA)) - before; got != 0 {
+			t.Errorf("got %d health checks after the upstream was removed, want none", got)
 		}
-		end(b)
 	})
 }

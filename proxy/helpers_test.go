@@ -2,14 +2,16 @@ package proxy
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"errors"
+	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -32,73 +34,197 @@ import (
 // testTimeout only limits tests that would block.
 const testTimeout = testutil.Timeout
 
-func newTestProxy(t *testing.T, o pool.Options) *Proxy {
-	t.Helper()
-	p := newProxy(o)
-	t.Cleanup(p.Close)
-	return p
-}
+// unknownLength is the size of a streamed body that is sent in chunks.
+const unknownLength = -1
 
-// newProxy returns a proxy with the default timeouts, and the same random numbers in every run. The caller closes it.
-func newProxy(o pool.Options) *Proxy {
-	if o.Rand == nil {
+// Two addresses of backends, for tests without a real network.
+const (
+	backendA = "192.0.2.1:80"
+	backendB = "192.0.2.2:80"
+)
+
+// The addresses of clients: one attacker with two of them, and an ordinary user.
+const (
+	attackerIPv4 = "192.0.2.1"
+	attackerIPv6 = "2001:db8::"
+	userIP       = "192.0.2.2"
+)
+
+// newProxy returns a proxy that draws the same random numbers in every run. The caller closes it.
+func newProxy(options pool.Options) *Proxy {
+	if options.Rand == nil {
 		var mu sync.Mutex
 		source := rand.New(rand.NewPCG(1, 2))
-		o.Rand = func() float64 {
+		options.Rand = func() float64 {
 			mu.Lock()
 			defer mu.Unlock()
 			return source.Float64()
 		}
 	}
-	return New(o)
+	return New(options)
 }
 
-// end closes b and waits until the cleanup goroutines of its connection pools have ended.
-func end(b *Proxy) {
-	b.Close()
+// newTestProxy returns a proxy that is closed when the test ends.
+func newTestProxy(t *testing.T, options pool.Options) *Proxy {
+	t.Helper()
+	proxy := newProxy(options)
+	t.Cleanup(proxy.Close)
+	return proxy
+}
+
+// closeAndWait closes a proxy in a synctest bubble, and waits until the goroutines of its connection pools have ended.
+func closeAndWait(proxy *Proxy) {
+	proxy.Close()
 	time.Sleep(3 * transport.MaxConnAge)
 }
 
-func configFor(url string, change ...func(*UpstreamConfig)) UpstreamConfig {
-	c := DefaultUpstreamConfig()
-	c.URL = url
-	c.Breaker = &breaker.Config{}
-	c.Breaker.SetDefaults()
-	c.Connections = &pool.ConnectionsConfig{}
-	c.Connections.SetDefaults()
-	c.Connections.IdleTimeoutMS = int(testTimeout.Milliseconds())
-	c.Connections.ConnectTimeoutMS = int(testTimeout.Milliseconds())
-	c.TimeoutMS = int(testTimeout.Milliseconds())
-	c.Retry.BackoffMS = 1
-	for _, f := range change {
-		f(&c)
-	}
-	return c
+// fixedRand returns a random source that always draws value. A backoff is that fraction of its maximum.
+func fixedRand(value float64) func() float64 {
+	return func() float64 { return value }
 }
 
-func attempts(n int) func(*UpstreamConfig) {
+// configChange changes the configuration of a route.
+type configChange = func(*UpstreamConfig)
+
+// configFor returns the configuration of a route to url. Apart from the changes, it has the defaults: no retries, and a
+// breaker that opens for 5 s after 5 failures. But its timeouts are testTimeout, and its backoff is 1 ms.
+func configFor(url string, changes ...configChange) UpstreamConfig {
+	config := DefaultUpstreamConfig()
+	config.URL = url
+	config.TimeoutMS = int(testTimeout.Milliseconds())
+	config.Retry.BackoffMS = 1
+
+	config.Breaker = &breaker.Config{}
+	config.Breaker.SetDefaults()
+
+	config.Connections = &pool.ConnectionsConfig{}
+	config.Connections.SetDefaults()
+	config.Connections.IdleTimeoutMS = int(testTimeout.Milliseconds())
+	config.Connections.ConnectTimeoutMS = int(testTimeout.Milliseconds())
+
+	for _, change := range changes {
+		change(&config)
+	}
+	return config
+}
+
+// withRetries sets retry.attempts, which is the number of tries after the first one.
+func withRetries(n int) configChange {
 	return func(c *UpstreamConfig) { c.Retry.Attempts = n }
 }
 
-func balance(policy string) func(*UpstreamConfig) {
+// withTimeoutMS sets timeout_ms, which limits all tries of a request together.
+func withTimeoutMS(ms int) configChange {
+	return func(c *UpstreamConfig) { c.TimeoutMS = ms }
+}
+
+// withBodyIdleTimeout sets idle_timeout_ms, which limits the pauses in a streamed body.
+func withBodyIdleTimeout(timeout time.Duration) configChange {
+	return func(c *UpstreamConfig) { c.IdleTimeoutMS = int(timeout.Milliseconds()) }
+}
+
+// withBalance sets the policy that chooses among the backends.
+func withBalance(policy string) configChange {
 	return func(c *UpstreamConfig) { c.Balance = policy }
 }
 
-func several(urls ...WeightedURL) func(*UpstreamConfig) {
-	return func(c *UpstreamConfig) { c.URL, c.Upstreams = "", urls }
+// withStripPrefix sets the prefix that is removed from the path before the upstream gets it.
+func withStripPrefix(prefix string) configChange {
+	return func(c *UpstreamConfig) { c.StripPrefix = prefix }
 }
 
-const ok = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
-
-func isTimeout(err error) bool {
-	var t interface{ Timeout() bool }
-	return errors.As(err, &t) && t.Timeout()
+// withBreakerFailures sets breaker.failures, which is the number of failures in a row that open the breaker.
+func withBreakerFailures(n int) configChange {
+	return func(c *UpstreamConfig) { c.Breaker.Failures = n }
 }
 
-// newExchange parses a request like the server.
+// withConnections replaces the whole section connections.
+func withConnections(connections pool.ConnectionsConfig) configChange {
+	return func(c *UpstreamConfig) { c.Connections = new(connections) }
+}
+
+// withHealthCheck adds a health check, which starts when the route is activated. Two equal results in a row change the
+// health of a backend.
+func withHealthCheck(check pool.HealthCheckConfig) configChange {
+	return func(c *UpstreamConfig) { c.HealthCheck = new(check) }
+}
+
+// withUpstreams replaces the URL of a route with a list of upstreams.
+func withUpstreams(upstreams ...WeightedURL) configChange {
+	return func(c *UpstreamConfig) {
+		c.URL = ""
+		c.Upstreams = upstreams
+	}
+}
+
+// configForAll is like configFor, for a route with several upstreams of the same rank.
+func configForAll(urls []string, changes ...configChange) UpstreamConfig {
+	var upstreams []WeightedURL
+	for _, url := range urls {
+		upstreams = append(upstreams, WeightedURL{URL: url})
+	}
+	return configFor("", append([]configChange{withUpstreams(upstreams...)}, changes...)...)
+}
+
+// configWithBackup is like configFor, for a route that has backendB as the backup of its primary upstream.
+func configWithBackup(primaryURL string, changes ...configChange) UpstreamConfig {
+	upstreams := withUpstreams(WeightedURL{URL: primaryURL}, WeightedURL{URL: "http://" + backendB, Backup: true})
+	return configFor("", append([]configChange{upstreams}, changes...)...)
+}
+
+// addRoute returns the forwarder of a route without a name. Routes with the same upstream share its backends.
+func addRoute(proxy *Proxy, config UpstreamConfig) *Forwarder {
+	return proxy.Forwarder("", config)
+}
+
+// newRoute adds a route to url, with the configuration of configFor.
+func newRoute(proxy *Proxy, url string, changes ...configChange) *Forwarder {
+	return addRoute(proxy, configFor(url, changes...))
+}
+
+// newTestRoute is like newRoute, on a proxy of its own that is closed when the test ends.
+func newTestRoute(t *testing.T, url string, changes ...configChange) *Forwarder {
+	t.Helper()
+	return newRoute(newTestProxy(t, pool.Options{}), url, changes...)
+}
+
+// activate completes a start or a reload with these routes. It applies their limits, starts their health checks, and
+// drops the upstreams that none of them uses.
+func activate(proxy *Proxy, routes ...*Forwarder) { proxy.Retain(routes) }
+
+// newHealthCheckedRoute returns an active route to the name "users", whose addresses are backendA and backendB. It uses
+// them by round robin, and their breakers do not open. Health checks run at once, after 0.5 s, and then every second.
+// It must be called in a synctest bubble. registry may be nil.
+func newHealthCheckedRoute(network *fakeNetwork, registry prometheus.Registerer) (*Proxy, *Forwarder) {
+	proxy := newProxy(pool.Options{
+		Dial:       network.dial,
+		Registerer: registry,
+		Rand:       fixedRand(0.5),
+		Resolve:    newFakeDNS("192.0.2.1", "192.0.2.2").resolve,
+	})
+	route := newRoute(proxy, "http://users",
+		withBalance("round_robin"),
+		withBreakerFailures(1000),
+		withHealthCheck(pool.HealthCheckConfig{Path: "/health?full", IntervalMS: 1000, TimeoutMS: 300}),
+	)
+	synctest.Wait() // for DNS
+	activate(proxy, route)
+	return proxy, route
+}
+
+// request returns the text of a request to shop.example, up to the end of its header.
+func request(method, path string, headers ...string) string {
+	lines := append([]string{method + " " + path + " HTTP/1.1", "Host: shop.example"}, headers...)
+	return strings.Join(lines, "\r\n") + "\r\n\r\n"
+}
+
+// get returns the text of a GET request.
+func get(path string, headers ...string) string { return request("GET", path, headers...) }
+
+// newExchange parses the text of a request as the server does. For the limits per client, its client is unknown.
 func newExchange(t testing.TB, raw string) *Exchange {
 	t.Helper()
-	ex := &Exchange{
+	exchange := &Exchange{
 		Request:  &fasthttp.Request{},
 		Response: &fasthttp.Response{},
 		Host:     "shop.example",
@@ -110,135 +236,241 @@ func newExchange(t testing.TB, raw string) *Exchange {
 			Port:   "80",
 		}},
 	}
-	if err := ex.Request.Read(bufio.NewReader(strings.NewReader(raw))); err != nil {
+	if err := exchange.Request.Read(bufio.NewReader(strings.NewReader(raw))); err != nil {
 		t.Fatal(err)
 	}
-	path, _, _ := bytes.Cut(ex.Request.Header.RequestURI(), []byte("?"))
-	ex.Path, ex.Query = string(path), string(ex.Request.Header.RequestURI()[len(path):])
-	return ex
+
+	target := string(exchange.Request.Header.RequestURI())
+	exchange.Path, _, _ = strings.Cut(target, "?")
+	exchange.Query = target[len(exchange.Path):]
+	return exchange
 }
 
-func get(path string, headers ...string) string { return request("GET", path, headers...) }
-
-func request(method, path string, headers ...string) string {
-	lines := append([]string{method + " " + path + " HTTP/1.1", "Host: shop.example"}, headers...)
-	return strings.Join(lines, "\r\n") + "\r\n\r\n"
-}
-
-func forward(t *testing.T, u *Forwarder, ex *Exchange) Result {
+// newExchangeFrom is like newExchange, for a client with this IP address.
+func newExchangeFrom(t testing.TB, clientIP, raw string) *Exchange {
 	t.Helper()
-	res, err := u.Forward(t.Context(), ex)
+	exchange := newExchange(t, raw)
+	exchange.Client.LimitAddr = netip.MustParseAddr(clientIP)
+	return exchange
+}
+
+// forward forwards a request, and ends the test if there is no response. A response may have any status.
+func forward(t *testing.T, route *Forwarder, exchange *Exchange) Result {
+	t.Helper()
+	result, err := route.Forward(t.Context(), exchange)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return res
+	return result
 }
 
-// forwardCancellable returns a function that cancels the exchange, as a client disconnect does.
-func forwardCancellable(t *testing.T, u *Forwarder, ex *Exchange) context.CancelFunc {
+// forwardInBackground starts to forward a request. The channel receives the error, or nil, when Forward has returned.
+func forwardInBackground(ctx context.Context, route *Forwarder, exchange *Exchange) <-chan error {
+	done := make(chan error, 1)
+	go func() {
+		_, err := route.Forward(ctx, exchange)
+		done <- err
+	}()
+	return done
+}
+
+// mustGet forwards a GET request, and ends the test if there is no response. A response may have any status.
+func mustGet(t *testing.T, route *Forwarder, path string) Result {
 	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
-	if _, err := u.Forward(ctx, ex); err != nil {
-		t.Fatal(err)
-	}
-	return cancel
+	return forward(t, route, newExchange(t, get(path)))
 }
 
-func status(code int) string {
+// tryGet forwards a GET request that may fail.
+func tryGet(t *testing.T, route *Forwarder, path string) (Result, error) {
+	t.Helper()
+	return route.Forward(t.Context(), newExchange(t, get(path)))
+}
+
+// getFrom forwards a GET request of a client, and returns the error of Forward. A response may have any status.
+func getFrom(t *testing.T, route *Forwarder, clientIP, path string) error {
+	t.Helper()
+	_, err := route.Forward(t.Context(), newExchangeFrom(t, clientIP, get(path)))
+	return err
+}
+
+// checkGetSucceeds forwards a GET request, and checks that the client gets a 200.
+func checkGetSucceeds(t *testing.T, route *Forwarder, path string) {
+	t.Helper()
+	exchange := newExchange(t, get(path))
+	forward(t, route, exchange)
+	if got := exchange.Response.StatusCode(); got != 200 {
+		t.Errorf("GET %s: got %d, want 200", path, got)
+	}
+}
+
+// getAs is like mustGet, for a user whose name is the key for balance: hash.
+func getAs(t *testing.T, route *Forwarder, user string) Result {
+	t.Helper()
+	exchange := newExchange(t, get("/"))
+	exchange.HashKey = user
+	return forward(t, route, exchange)
+}
+
+// Responses of a fakeUpstream.
+const (
+	okResponse = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+	// hangUp closes the connection after the request has been read, without a response.
+	hangUp = ""
+)
+
+// statusResponse returns the text of a response with this status, and a body of one byte.
+func statusResponse(code int) string {
 	return "HTTP/1.1 " + strconv.Itoa(code) + " X\r\nContent-Length: 1\r\n\r\nx"
 }
 
-// testServer is an upstream that records the exact requests that it receives.
-type testServer struct {
-	url    string
-	addr   string
-	answer func(n int, head string) string
+// responder returns the text of the response to the n-th request, starting with 1. If that is hangUp or has the header
+// "Connection: close", the upstream closes the connection.
+type responder func(n int, request string) string
 
-	mu    sync.Mutex
-	heads []string
-	conns int
-	open  map[net.Conn]bool
-	wg    sync.WaitGroup
-}
-
-// startTestServer responds to the n-th request, starting with 1, with the result of answer. If that is "" or has
-// the header "Connection: close", it closes the connection.
-func startTestServer(t *testing.T, answer func(n int, head string) string) *testServer {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	b := &testServer{
-		url:    "http://" + l.Addr().String(),
-		addr:   l.Addr().String(),
-		answer: answer,
-		open:   map[net.Conn]bool{},
-	}
-	b.wg.Go(func() {
-		for {
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
-			b.mu.Lock()
-			b.conns++
-			b.open[c] = true
-			b.mu.Unlock()
-			b.wg.Go(func() { b.serve(c) })
-		}
-	})
-	t.Cleanup(func() {
-		_ = l.Close()
-		b.closeConns()
-		b.wg.Wait()
-	})
-	return b
-}
-
-// newMemoryBackend returns a backend without a network, for tests in a bubble. Clients connect with dial.
-func newMemoryBackend(answer func(n int, head string) string) *testServer {
-	return &testServer{url: "http://192.0.2.1", answer: answer}
-}
-
-func (b *testServer) dial(context.Context, string, string) (net.Conn, error) {
-	client, server := net.Pipe()
-	go b.serve(server)
-	return client, nil
-}
-
-func always(response string) func(int, string) string {
+// always gives every request the same response.
+func always(response string) responder {
 	return func(int, string) string { return response }
 }
 
-func (b *testServer) serve(c net.Conn) {
-	defer c.Close()
-	r := bufio.NewReader(c)
+// inOrder gives each request the next response. The last one is repeated.
+func inOrder(responses ...string) responder {
+	return func(n int, _ string) string { return responses[min(n, len(responses))-1] }
+}
+
+// fakeUpstream is an HTTP/1.1 server that sends exact bytes, and records the requests that it receives.
+type fakeUpstream struct {
+	url     string
+	addr    string
+	respond responder
+
+	mu       sync.Mutex
+	requests []string
+	accepted int
+	open     []net.Conn
+}
+
+// startUpstream starts a fakeUpstream on a port of 127.0.0.1.
+func startUpstream(t *testing.T, respond responder) *fakeUpstream {
+	t.Helper()
+	listener := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
+	upstream := &fakeUpstream{
+		url:     "http://" + listener.Addr().String(),
+		addr:    listener.Addr().String(),
+		respond: respond,
+	}
+
+	var running sync.WaitGroup
+	running.Go(func() {
+		for {
+			conn, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			upstream.mu.Lock()
+			upstream.accepted++
+			upstream.open = append(upstream.open, conn)
+			upstream.mu.Unlock()
+			running.Go(func() { upstream.serve(conn) })
+		}
+	})
+
+	t.Cleanup(func() {
+		_ = listener.Close()
+		upstream.closeConns()
+		running.Wait()
+	})
+	return upstream
+}
+
+// startBlockedUpstream starts a fakeUpstream that holds back its responses until release is called.
+func startBlockedUpstream(t *testing.T) (upstream *fakeUpstream, release func()) {
+	t.Helper()
+	released := make(chan struct{})
+	upstream = startUpstream(t, func(int, string) string {
+		<-released
+		return okResponse
+	})
+	return upstream, sync.OnceFunc(func() { close(released) })
+}
+
+// newMemoryUpstream returns a fakeUpstream without a port, for tests in a synctest bubble. The proxy needs its dial.
+func newMemoryUpstream(respond responder) *fakeUpstream {
+	return &fakeUpstream{url: "http://192.0.2.1", respond: respond}
+}
+
+// dial connects to the upstream in memory, whatever the address.
+func (u *fakeUpstream) dial(context.Context, string, string) (net.Conn, error) {
+	client, server := net.Pipe()
+	go u.serve(server)
+	return client, nil
+}
+
+// serve responds to the requests of one connection.
+func (u *fakeUpstream) serve(conn net.Conn) {
+	defer conn.Close()
+	reader := bufio.NewReader(conn)
 	for {
-		head, err := readHead(r)
+		request, err := readRequest(reader)
 		if err != nil {
 			return
 		}
-		b.mu.Lock()
-		b.heads = append(b.heads, head)
-		n := len(b.heads)
-		b.mu.Unlock()
-		response := b.answer(n, head)
-		if response == "" {
+
+		u.mu.Lock()
+		u.requests = append(u.requests, request)
+		n := len(u.requests)
+		u.mu.Unlock()
+
+		response := u.respond(n, request)
+		if response == hangUp {
 			return
 		}
-		if _, err := c.Write([]byte(response)); err != nil || strings.Contains(response, "Connection: close") {
+		if _, err := io.WriteString(conn, response); err != nil || strings.Contains(response, "Connection: close") {
 			return
 		}
 	}
 }
 
-// readHead reads one request and returns it. An empty line separates its body.
-func readHead(r *bufio.Reader) (string, error) {
+// closeConns closes all connections of the upstream, but not its port.
+func (u *fakeUpstream) closeConns() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, conn := range u.open {
+		_ = conn.Close()
+	}
+	u.open = nil
+}
+
+// received returns the requests so far, as readRequest returns them.
+func (u *fakeUpstream) received() []string {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return slices.Clone(u.requests)
+}
+
+// lastRequest returns the latest request, and ends the test if there is none.
+func (u *fakeUpstream) lastRequest(t *testing.T) string {
+	t.Helper()
+	all := u.received()
+	if len(all) == 0 {
+		t.Fatal("the upstream received nothing")
+	}
+	return all[len(all)-1]
+}
+
+// connections returns how many connections the upstream has accepted, including those that have ended.
+func (u *fakeUpstream) connections() int {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.accepted
+}
+
+// readRequest returns the text of one request, with "\n" at the end of each line of the header. It reads the body only
+// if there is a Content-Length.
+func readRequest(reader *bufio.Reader) (string, error) {
 	var head strings.Builder
 	length := 0
 	for {
-		line, err := r.ReadString('\n')
+		line, err := reader.ReadString('\n')
 		if err != nil {
 			return "", err
 		}
@@ -250,253 +482,243 @@ func readHead(r *bufio.Reader) (string, error) {
 			break
 		}
 	}
+
 	body := make([]byte, length)
-	for i := range body {
-		c, err := r.ReadByte()
-		if err != nil {
-			return "", err
-		}
-		body[i] = c
+	if _, err := io.ReadFull(reader, body); err != nil {
+		return "", err
 	}
 	return head.String() + string(body), nil
 }
 
-// closeConns closes all connections of the backend.
-func (b *testServer) closeConns() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for c := range b.open {
-		_ = c.Close()
-	}
-	clear(b.open)
-}
-
-func (b *testServer) received() []string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return append([]string(nil), b.heads...)
-}
-
-func (b *testServer) connections() int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.conns
-}
-
-// last returns the last request that was received.
-func (b *testServer) last(t *testing.T) string {
+// startH2CUpstream starts a server that speaks only HTTP/2, without TLS. It returns its URL, and a counter of the
+// connections that it has accepted.
+func startH2CUpstream(t *testing.T, handler http.HandlerFunc) (url string, connections *atomic.Int32) {
 	t.Helper()
-	all := b.received()
-	if len(all) == 0 {
-		t.Fatal("the upstream received nothing")
-	}
-	return all[len(all)-1]
+	server, connections := newH2CServer(t, handler)
+	server.Start()
+	return "h2c://" + server.Listener.Addr().String(), connections
 }
 
-// hold returns a backend that responds only after the returned function is called.
-func hold(t *testing.T) (*testServer, func()) {
+// newH2CServer returns the server of startH2CUpstream before its start, so that a test can change its settings.
+func newH2CServer(t *testing.T, handler http.HandlerFunc) (server *httptest.Server, connections *atomic.Int32) {
 	t.Helper()
-	release := make(chan struct{})
-	up := startTestServer(t, func(int, string) string { <-release; return ok })
-	return up, sync.OnceFunc(func() { close(release) })
-}
-
-// http2Upstream is a server of Go's standard library that speaks only HTTP/2. It returns its URL and counts its
-// connections.
-func http2Upstream(t *testing.T, useTLS bool, handler http.HandlerFunc) (url string, connections *atomic.Int32) {
-	t.Helper()
-	server := httptest.NewUnstartedServer(handler)
+	server = httptest.NewUnstartedServer(handler)
+	t.Cleanup(server.Close)
 	server.Config.Protocols = new(http.Protocols)
-	server.Config.Protocols.SetUnencryptedHTTP2(!useTLS)
-	server.Config.Protocols.SetHTTP2(useTLS)
+	server.Config.Protocols.SetUnencryptedHTTP2(true)
+
 	connections = new(atomic.Int32)
 	server.Config.ConnState = func(_ net.Conn, state http.ConnState) {
 		if state == http.StateNew {
 			connections.Add(1)
 		}
 	}
-	t.Cleanup(server.Close)
-	if useTLS {
-		server.EnableHTTP2 = true
-		server.StartTLS()
-		return "h2://" + server.Listener.Addr().String(), connections
-	}
-	server.Start()
-	return "h2c://" + server.Listener.Addr().String(), connections
+	return server, connections
 }
 
-// fakeNetwork is a network of upstreams in memory. Tests can change the response of each address and count
-// its requests.
+// What an address of a fakeNetwork can do instead of responding with a status.
+const (
+	refusesConnections = 0 // it also closes an open connection at its next request
+	neverResponds      = -1
+)
+
+// fakeNetwork is a network of upstreams in memory. Each address responds to all requests with one status, which tests
+// can change. A 429 has "Retry-After: 3600".
 type fakeNetwork struct {
-	mu     sync.Mutex
-	status map[string]int // by address; 0 rejects and closes connections, -1 never responds
-	asked  map[string][]string
+	mu       sync.Mutex
+	status   map[string]int      // by address
+	requests map[string][]string // by address
 }
 
+// newFakeNetwork returns a network in which these addresses respond with 200, and all others refuse connections.
 func newFakeNetwork(addrs ...string) *fakeNetwork {
-	w := &fakeNetwork{status: map[string]int{}, asked: map[string][]string{}}
-	for _, a := range addrs {
-		w.status[a] = 200
+	network := &fakeNetwork{status: map[string]int{}, requests: map[string][]string{}}
+	for _, addr := range addrs {
+		network.status[addr] = 200
 	}
-	return w
+	return network
 }
 
-func (w *fakeNetwork) set(addr string, status int) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.status[addr] = status
+// setStatus sets what an address does from now on: an HTTP status, refusesConnections or neverResponds.
+func (n *fakeNetwork) setStatus(addr string, status int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.status[addr] = status
 }
 
-func (w *fakeNetwork) heads(addr string) []string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return append([]string(nil), w.asked[addr]...)
+// received returns the requests that an address has received, including health checks.
+func (n *fakeNetwork) received(addr string) []string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Clone(n.requests[addr])
 }
 
-func (w *fakeNetwork) dial(_ context.Context, _, addr string) (net.Conn, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.status[addr] == 0 {
+// dial connects to an address of the network.
+func (n *fakeNetwork) dial(_ context.Context, _, addr string) (net.Conn, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.status[addr] == refusesConnections {
 		return nil, errors.New("refused")
 	}
+
 	client, server := net.Pipe()
-	go w.serve(server, addr)
+	go n.serve(server, addr)
 	return client, nil
 }
 
-func (w *fakeNetwork) serve(c net.Conn, addr string) {
-	defer c.Close()
-	r := bufio.NewReader(c)
+// serve responds to the requests of one connection to addr.
+func (n *fakeNetwork) serve(conn net.Conn, addr string) {
+	defer conn.Close()
+	reader := bufio.NewReader(conn)
 	for {
-		head, err := readHead(r)
+		request, err := readRequest(reader)
 		if err != nil {
 			return
 		}
-		w.mu.Lock()
-		w.asked[addr] = append(w.asked[addr], head)
-		status := w.status[addr]
-		w.mu.Unlock()
-		switch {
-		case status < 0:
+
+		n.mu.Lock()
+		n.requests[addr] = append(n.requests[addr], request)
+		status := n.status[addr]
+		n.mu.Unlock()
+
+		retryAfter := ""
+		switch status {
+		case neverResponds:
 			continue
-		case status == 0:
+		case refusesConnections:
 			return
+		case 429:
+			retryAfter = "Retry-After: 3600\r\n"
 		}
-		header := ""
-		if status == 429 {
-			header = "Retry-After: 3600\r\n"
-		}
-		response := "HTTP/1.1 " + strconv.Itoa(status) + " X\r\n" + header + "Content-Length: 0\r\n\r\n"
-		if _, err := c.Write([]byte(response)); err != nil {
+		if _, err := fmt.Fprintf(conn, "HTTP/1.1 %d X\r\n%sContent-Length: 0\r\n\r\n", status, retryAfter); err != nil {
 			return
 		}
 	}
 }
 
-const (
-	backendA = "192.0.2.1:80"
-	backendB = "192.0.2.2:80"
-)
-
-// checkedBackends returns an upstream "users" that has two addresses and a health check every second.
-func checkedBackends(w *fakeNetwork, reg prometheus.Registerer) (*Proxy, *Forwarder) {
-	b := newProxy(pool.Options{
-		Dial:       w.dial,
-		Registerer: reg,
-		Rand:       func() float64 { return 0.5 },
-		Resolve: func(context.Context, string) ([]netip.Addr, error) {
-			return []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")}, nil
-		},
-	})
-	u := b.Forwarder("", configFor("http://users", balance("round_robin"), func(c *UpstreamConfig) {
-		c.HealthCheck = &pool.HealthCheckConfig{Path: "/health?full", IntervalMS: 1000, TimeoutMS: 300}
-		c.Breaker.Failures = 1000
-	}))
-	synctest.Wait()
-	b.Retain([]*Forwarder{u})
-	return b, u
-}
-
-// names is a resolver that tests can change while it is used.
-type names struct {
+// fakeDNS gives the same answer for every name. Tests can change the answer while it is in use.
+type fakeDNS struct {
 	mu    sync.Mutex
 	ips   []netip.Addr
 	err   error
 	calls int
 }
 
-func (n *names) set(err error, ips ...string) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.err = err
-	n.ips = nil
+// newFakeDNS returns a resolver that answers with these IP addresses.
+func newFakeDNS(ips ...string) *fakeDNS {
+	resolver := &fakeDNS{}
+	resolver.answerWith(ips...)
+	return resolver
+}
+
+// answerWith makes all further lookups return these IP addresses.
+func (d *fakeDNS) answerWith(ips ...string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.err = nil
+	d.ips = nil
 	for _, ip := range ips {
-		n.ips = append(n.ips, netip.MustParseAddr(ip))
+		d.ips = append(d.ips, netip.MustParseAddr(ip))
 	}
 }
 
-func (n *names) resolve(context.Context, string) ([]netip.Addr, error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.calls++
-	return append([]netip.Addr(nil), n.ips...), n.err
+// failWith makes all further lookups return an error.
+func (d *fakeDNS) failWith(err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.err = err
+	d.ips = nil
 }
 
-func (n *names) lookups() int {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.calls
+// resolve is the function for pool.Options.Resolve.
+func (d *fakeDNS) resolve(context.Context, string) ([]netip.Addr, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.calls++
+	return slices.Clone(d.ips), d.err
 }
 
-// field returns all values of a header field, joined by " | ".
-func field(head, name string) string {
+// lookups returns how often resolve was called.
+func (d *fakeDNS) lookups() int {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.calls
+}
+
+// neverResolve is a resolver whose name server does not answer.
+func neverResolve(ctx context.Context, _ string) ([]netip.Addr, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+// headerValue returns all values of a field in the text of a request or response, joined by " | ".
+func headerValue(message, name string) string {
 	var values []string
-	for line := range strings.SplitSeq(head, "\n") {
+	for line := range strings.SplitSeq(message, "\n") {
 		if key, value, ok := strings.Cut(line, ": "); ok && strings.EqualFold(key, name) {
-			values = append(values, value)
+			values = append(values, strings.TrimSuffix(value, "\r"))
 		}
 	}
 	return strings.Join(values, " | ")
 }
 
-func addrsOf(u *Forwarder) string {
-	var out []string
-	for _, e := range *u.upstreams[0].Backends() {
-		out = append(out, e.Addr)
-	}
-	return strings.Join(out, " ")
+// isTimeout reports whether err is the timeout of a connection.
+func isTimeout(err error) bool {
+	var netErr interface{ Timeout() bool }
+	return errors.As(err, &netErr) && netErr.Timeout()
 }
 
-func checkBreaker(t *testing.T, b *Proxy, want string) {
+// checkBackends checks which addresses the first upstream of a route is using, in ascending order.
+func checkBackends(t *testing.T, route *Forwarder, want ...string) {
 	t.Helper()
-	if s := b.Breakers()[0]; s.State != want {
-		t.Errorf("the breaker is %s, want %s", s.State, want)
+	var got []string
+	for _, backend := range *route.upstreams[0].Backends() {
+		got = append(got, backend.Addr)
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("the route has the backends %q, want %q", got, want)
 	}
 }
 
-// sumOf returns the sum of all series of a metric.
-func sumOf(t *testing.T, reg *prometheus.Registry, name string) float64 {
+// checkBreaker checks the state of the circuit breaker of the proxy's first backend.
+func checkBreaker(t *testing.T, proxy *Proxy, want string) {
 	t.Helper()
-	families, err := reg.Gather()
-	if err != nil {
-		t.Fatal(err)
+	if got := proxy.Breakers()[0].State; got != want {
+		t.Errorf("the breaker is %s, want %s", got, want)
 	}
-	sum := 0.0
-	for _, f := range families {
-		if f.GetName() != name {
+}
+
+// gatherSeries returns the series of a counter or gauge. A key has the values of the labels, separated by spaces.
+func gatherSeries(registry *prometheus.Registry, name string) map[string]float64 {
+	series := map[string]float64{}
+	for _, family := range testutil.Must(registry.Gather()) {
+		if family.GetName() != name {
 			continue
 		}
-		for _, m := range f.Metric {
-			sum += m.GetCounter().GetValue() + m.GetGauge().GetValue()
+		for _, metric := range family.Metric {
+			var labels []string
+			for _, label := range metric.Label {
+				labels = append(labels, label.GetValue())
+			}
+			series[strings.Join(labels, " ")] = metric.GetCounter().GetValue() + metric.GetGauge().GetValue()
 		}
+	}
+	return series
+}
+
+// sumMetric returns the sum of all series of a counter or gauge.
+func sumMetric(registry *prometheus.Registry, name string) (sum float64) {
+	for _, value := range gatherSeries(registry, name) {
+		sum += value
 	}
 	return sum
 }
 
-func identifiers(n byte) trace.SpanContext {
+// spanContext returns a sampled context whose trace ID and span ID are firstByte, followed by zeros.
+func spanContext(firstByte byte) trace.SpanContext {
 	return trace.NewSpanContext(trace.SpanContextConfig{
-		TraceID:    trace.TraceID{n},
-		SpanID:     trace.SpanID{n},
+		TraceID:    trace.TraceID{firstByte},
+		SpanID:     trace.SpanID{firstByte},
 		TraceFlags: trace.FlagsSampled,
 	})
 }

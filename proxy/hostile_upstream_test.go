@@ -13,17 +13,16 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
-	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// Parsed, 60,000 short lines would take megabytes. So the gateway must give up before the end of such a header.
+// Parsed, many short lines would take megabytes. This header never ends, so the gateway must give up while it reads.
 func TestHeaderWithTooManyLinesIsNotReadToItsEnd(t *testing.T) {
 	t.Parallel()
-	up := startTestServer(t, always("HTTP/1.1 200 OK\r\n"+strings.Repeat("a:\r\n", 10_000)))
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
+	upstream := startUpstream(t, always("HTTP/1.1 200 OK\r\n"+strings.Repeat("a:\r\n", 10_000)))
+	route := newTestRoute(t, upstream.url)
 
-	_, err := u.Forward(t.Context(), newExchange(t, get("/")))
+	_, err := tryGet(t, route, "/")
 
 	if !errors.Is(err, header.ErrTooManyFields) {
 		t.Errorf("got %v, want %v", err, header.ErrTooManyFields)
@@ -52,13 +51,13 @@ func TestTrailersAreLimited(t *testing.T) {
 			for i := range test.trailers {
 				response += fmt.Sprintf("T%d: 1\r\n", i)
 			}
-			up := startTestServer(t, always(response+"\r\n"))
-			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
-			ex := newExchange(t, get("/"))
+			upstream := startUpstream(t, always(response+"\r\n"))
+			route := newTestRoute(t, upstream.url)
+			exchange := newExchange(t, get("/"))
 
-			_, err := u.Forward(t.Context(), ex)
+			_, err := route.Forward(t.Context(), exchange)
 			if err == nil {
-				err = ex.Response.BodyWriteTo(io.Discard)
+				err = exchange.Response.BodyWriteTo(io.Discard)
 			}
 
 			if !errors.Is(err, test.wantErr) {
@@ -78,16 +77,16 @@ func (l *interimLinks) SendInterim(h *fasthttp.ResponseHeader) {
 // An upstream can send 1,000 such responses to one request, and cleaning each would take quadratic time.
 func TestInterimResponseWithALongListIsDropped(t *testing.T) {
 	t.Parallel()
-	up := startTestServer(t, always(
+	upstream := startUpstream(t, always(
 		"HTTP/1.1 103 X\r\nLink: hostile\r\nConnection: "+strings.Repeat("a,", 5000)+"a\r\n\r\n"+
 			"HTTP/1.1 103 X\r\nLink: honest\r\n\r\n"+
 			"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"))
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
+	route := newTestRoute(t, upstream.url)
 	var links interimLinks
-	ex := newExchange(t, get("/"))
-	ex.Interim = &links
+	exchange := newExchange(t, get("/"))
+	exchange.Interim = &links
 
-	forward(t, u, ex)
+	forward(t, route, exchange)
 
 	if len(links) != 1 || links[0] != "honest" {
 		t.Errorf("got the links %q, want only the honest one", links)
@@ -99,19 +98,14 @@ func TestHTTP2ConnectionThatAcceptsNoRequestsIsClosed(t *testing.T) {
 	t.Parallel()
 	listener := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
 	defer listener.Close()
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("h2c://"+listener.Addr().String()))
-	ex := newExchange(t, get("/"))
-	failure := make(chan error, 1)
-	go func() {
-		_, err := u.Forward(t.Context(), ex)
-		failure <- err
-	}()
+	route := newTestRoute(t, "h2c://"+listener.Addr().String())
+	done := forwardInBackground(t.Context(), route, newExchange(t, get("/")))
 
 	conn := testutil.Must(listener.Accept())
 	defer conn.Close()
 	_ = http2.NewFramer(conn, conn).WriteSettings(http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 0})
 
-	if err := <-failure; !errors.Is(err, ErrUpstream) {
+	if err := <-done; !errors.Is(err, ErrUpstream) {
 		t.Errorf("got %v, want an upstream error", err)
 	}
 	_ = conn.SetReadDeadline(time.Now().Add(20 * time.Second)) // an unused connection would stay for 30 s

@@ -3,11 +3,10 @@ package proxy
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
-	"net/http/httptest"
-	"net/netip"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,55 +16,62 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// requestOf returns a request of a client. Its body is a stream if it is larger than maxFrame.
-func requestOf(t *testing.T, client, method, path string, size int) *Exchange {
-	t.Helper()
-	ex := newExchange(t, request(method, path))
-	ex.Client.LimitAddr = netip.MustParseAddr(client)
+// maxBufferedRequest is the size of the largest request body that these tests do not stream. It fills one DATA frame.
+const maxBufferedRequest = 16 << 10
+
+// withBody gives a request a body of this size. It is streamed if it is larger than maxBufferedRequest.
+func withBody(exchange *Exchange, size int) *Exchange {
 	body := strings.Repeat("x", size)
-	if size > 16<<10 {
-		ex.Request.SetBodyStream(strings.NewReader(body), size)
+	if size > maxBufferedRequest {
+		exchange.Request.SetBodyStream(strings.NewReader(body), size)
 	} else {
-		ex.Request.SetBodyString(body)
+		exchange.Request.SetBodyString(body)
 	}
-	return ex
+	return exchange
 }
 
-// Bodies that an upstream does not read use up the window of their connection. No other request waits for it.
+// Bodies that an upstream does not read use up the flow control window of their connection. No other request may have
+// to wait for that window.
 func TestUnreadBodiesDoNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	released := make(chan struct{})
-	var waiting atomic.Int32
-	url, connections := http2Upstream(t, false, func(_ http.ResponseWriter, r *http.Request) {
+	var unread atomic.Int32
+	url, connections := startH2CUpstream(t, func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/unread" {
-			waiting.Add(1)
+			unread.Add(1)
 			<-released
 			return
 		}
 		_, _ = io.Copy(io.Discard, r.Body)
 	})
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
+	route := newTestRoute(t, url)
 	var attack sync.WaitGroup
 	defer attack.Wait()
 	defer close(released)
+	sendUnread := func(size int) {
+		exchange := withBody(newExchangeFrom(t, attackerIPv4, get("/unread")), size)
+		attack.Go(func() { _, _ = route.Forward(context.Background(), exchange) })
+	}
+
+	// The attacker fills a window with one large body, and another with 64 small ones.
 	const window = 1 << 20 // of a connection to Go's server
-	for _, size := range []int{2 * window, 16 << 10} {
-		for range window / (16 << 10) {
-			ex := requestOf(t, "192.0.2.1", "GET", "/unread", size)
-			attack.Go(func() { _, _ = u.Forward(context.Background(), ex) })
-			if size > window {
-				break
-			}
+	const smallBodies = window / maxBufferedRequest
+	sendUnread(2 * window)
+	for range smallBodies {
+		sendUnread(maxBufferedRequest)
+	}
+	testutil.Eventually(t, "the upstream has all requests", func() bool { return unread.Load() == 1+smallBodies })
+
+	// Further requests get a response, even the attacker's.
+	for _, client := range []string{userIP, attackerIPv4} {
+		for _, size := range []int{0, 100, maxBufferedRequest, 100 << 10} {
+			forward(t, route, withBody(newExchangeFrom(t, client, request("POST", "/")), size))
 		}
 	}
-	testutil.Eventually(t, "the upstream has all requests", func() bool { return waiting.Load() == 1+window/(16<<10) })
-	for _, client := range []string{"192.0.2.2", "192.0.2.1"} {
-		for _, size := range []int{0, 100, 16 << 10, 100 << 10} {
-			forward(t, u, requestOf(t, client, "POST", "/", size))
-		}
-	}
-	if n := connections.Load(); n > 20 {
-		t.Errorf("the upstream has %d connections for %d requests, want that they share some", n, waiting.Load())
+
+	// That must not take a connection for each request.
+	if got := connections.Load(); got > 20 {
+		t.Errorf("the upstream has %d connections for %d requests, want at most 20", got, unread.Load())
 	}
 }
 
@@ -75,83 +81,88 @@ func TestResetsDoNotDelayOthers(t *testing.T) {
 	t.Parallel()
 	released := make(chan struct{})
 	defer close(released)
-	var waiting atomic.Int32
-	url, _ := http2Upstream(t, false, func(_ http.ResponseWriter, r *http.Request) {
+	arrived := make(chan struct{}, 1)
+	url, _ := startH2CUpstream(t, func(_ http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/slow" {
-			waiting.Add(1)
-			<-released
+			arrived <- struct{}{}
+			<-released // even after the request is cancelled
 		}
 	})
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
-	for range 300 { // Go's server runs 250 handlers for each connection
-		ex := requestOf(t, "192.0.2.1", "GET", "/slow", 0)
-		before := waiting.Load()
+	route := newTestRoute(t, url)
+
+	// The attacker leaves more handlers behind than the 250 that Go's server runs for one connection.
+	for range 300 {
 		ctx, cancel := context.WithCancel(t.Context())
-		go func() {
-			testutil.Eventually(t, "the upstream has the request", func() bool { return waiting.Load() > before })
-			cancel()
-		}()
-		if _, err := u.Forward(ctx, ex); !errors.Is(err, context.Canceled) {
-			t.Fatalf("got %v, want that the request is aborted", err)
+		done := forwardInBackground(ctx, route, newExchangeFrom(t, attackerIPv4, get("/slow")))
+		testutil.Receive(t, "the upstream has the request", arrived)
+		cancel()
+		if err := <-done; !errors.Is(err, context.Canceled) {
+			t.Fatalf("got %v, want a cancellation", err)
 		}
 	}
-	forward(t, u, requestOf(t, "192.0.2.2", "GET", "/", 0))
+
+	if err := getFrom(t, route, userIP, "/"); err != nil {
+		t.Errorf("the user got %v, want a response", err)
+	}
 }
 
 func TestBurstOpensOneHTTP2Connection(t *testing.T) {
 	t.Parallel()
-	url, connections := http2Upstream(t, false, func(http.ResponseWriter, *http.Request) {})
-	released := make(chan struct{})
-	u := newTestProxy(t, pool.Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-		<-released
+	url, connections := startH2CUpstream(t, func(http.ResponseWriter, *http.Request) {})
+	mayConnect := make(chan struct{})
+	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+		<-mayConnect
 		return new(net.Dialer).DialContext(ctx, network, addr)
-	}}).Forwarder("", configFor(url))
-	const clients, requests = 4, 5
-	var burst sync.WaitGroup
-	for i := range clients * requests {
-		ex := requestOf(t, netip.AddrFrom4([4]byte{192, 0, 2, byte(i % clients)}).String(), "GET", "/", 0)
-		burst.Go(func() {
-			if _, err := u.Forward(context.Background(), ex); err != nil {
-				t.Error(err)
-			}
-		})
 	}
-	b := (*u.upstreams[0].Backends())[0]
-	testutil.Eventually(t, "all requests wait for a connection", func() bool {
-		return b.Conns.InUse() == clients*requests
-	})
-	close(released)
-	burst.Wait()
-	if n := connections.Load(); n != 1 {
-		t.Errorf("the burst has opened %d connections, want one", n)
+	route := newRoute(newTestProxy(t, pool.Options{Dial: dial}), url)
+
+	// All requests of four clients arrive before the first connection is open.
+	const requests = 20
+	var burst []<-chan error
+	for i := range requests {
+		exchange := newExchangeFrom(t, fmt.Sprint("192.0.2.", i%4), get("/"))
+		burst = append(burst, forwardInBackground(context.Background(), route, exchange))
+	}
+	conns := route.balancer.Backends()[0].Conns
+	testutil.Eventually(t, "all requests wait for a connection", func() bool { return conns.InUse() == requests })
+
+	close(mayConnect)
+	for _, done := range burst {
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	}
+
+	if got := connections.Load(); got != 1 {
+		t.Errorf("the burst has opened %d connections, want 1", got)
 	}
 }
 
-// Some servers allow only a few concurrent streams, and announce that in their initial SETTINGS.
-func TestBurstToServerWithFewStreams(t *testing.T) {
+// Some servers allow only a few concurrent streams, and announce that in their initial SETTINGS. The gateway then opens
+// more connections, and neither queues nor fails a request.
+func TestBurstToServerWithFewStreamsIsServedAllAtOnce(t *testing.T) {
 	t.Parallel()
+	// The upstream responds only when it has all 60 requests, but allows only 5 on a connection.
 	const requests = 60
-	var all sync.WaitGroup
-	all.Add(requests)
-	server := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
-		all.Done()
-		all.Wait()
-	}))
-	server.Config.Protocols = new(http.Protocols)
-	server.Config.Protocols.SetUnencryptedHTTP2(true)
+	var missing sync.WaitGroup
+	missing.Add(requests)
+	server, _ := newH2CServer(t, func(http.ResponseWriter, *http.Request) {
+		missing.Done()
+		missing.Wait()
+	})
 	server.Config.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: 5}
 	server.Start()
-	defer server.Close()
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("h2c://"+server.Listener.Addr().String()))
+	route := newTestRoute(t, "h2c://"+server.Listener.Addr().String())
+
 	var burst sync.WaitGroup
-	defer burst.Wait()
-	for i := range requests {
-		ex := requestOf(t, netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}).String(), "POST", "/", 0)
+	for client := range requests {
+		exchange := newExchangeFrom(t, fmt.Sprint("192.0.2.", client), request("POST", "/"))
 		burst.Go(func() {
-			if _, err := u.Forward(context.Background(), ex); err != nil {
-				t.Error(err)
-				all.Done() // nobody waits for it
+			if _, err := route.Forward(context.Background(), exchange); err != nil {
+				t.Errorf("client %d got %v, want a response", client, err)
+				missing.Done() // so that the others do not wait for this request
 			}
 		})
 	}
+	burst.Wait()
 }

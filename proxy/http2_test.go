@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"log"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -22,48 +21,56 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestHTTP2Upstream(t *testing.T) {
+func TestHTTP2UpstreamGetsRequestsOfAnySizeOnOneConnection(t *testing.T) {
 	t.Parallel()
-	for _, useTLS := range []bool{false, true} {
-		t.Run(fmt.Sprint("TLS ", useTLS), func(t *testing.T) {
-			url, connections := http2Upstream(t, useTLS, func(w http.ResponseWriter, r *http.Request) {
-				body, _ := io.ReadAll(r.Body)
-				received := fmt.Sprint(r.Method, " ", r.URL, " ", r.Proto, " ",
-					r.Header["X-Forwarded-Host"], " ", len(body))
-				w.Header().Set("X-Got", received)
-				if r.URL.Path == "/unknown" {
-					_ = http.NewResponseController(w).Flush() // the length is not known
-				}
-				_, _ = w.Write(body)
-			})
-			b := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}})
-			u := b.Forwarder("", configFor(url+"/base"))
-			for path, size := range map[string]int{
-				"/":        0,
-				"/small":   100,
-				"/large":   transport.MaxBufferedBody + 1,
-				"/unknown": 100,
-			} {
-				sent := strings.Repeat("x", size)
-				ex := newExchange(t, request("POST", path+"?a=b", fmt.Sprint("Content-Length: ", size))+sent)
-				forward(t, u, ex)
+	// The upstream echoes the body, and describes the request in X-Got.
+	echo := func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		forwardedHost := r.Header["X-Forwarded-Host"]
+		w.Header().Set("X-Got", fmt.Sprintf("%s %s %s %v %d", r.Method, r.URL, r.Proto, forwardedHost, len(body)))
+		if r.URL.Path == "/unknown" {
+			_ = http.NewResponseController(w).Flush() // so that the response has no Content-Length
+		}
+		_, _ = w.Write(body)
+	}
+	bodySizes := map[string]int{"/": 0, "/small": 100, "/large": transport.MaxBufferedBody + 1, "/unknown": 100}
+
+	for _, scheme := range []string{"h2c", "h2"} {
+		t.Run(scheme, func(t *testing.T) {
+			server, connections := newH2CServer(t, echo)
+			if scheme == "h2" {
+				server.Config.Protocols.SetUnencryptedHTTP2(false)
+				server.Config.Protocols.SetHTTP2(true)
+				server.EnableHTTP2 = true
+				server.StartTLS()
+			} else {
+				server.Start()
+			}
+			proxy := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}})
+			route := newRoute(proxy, scheme+"://"+server.Listener.Addr().String()+"/base")
+
+			for path, size := range bodySizes {
+				body := strings.Repeat("x", size)
+				exchange := newExchange(t, request("POST", path+"?a=b", fmt.Sprint("Content-Length: ", size))+body)
+				forward(t, route, exchange)
+
 				want := fmt.Sprintf("POST /base%s?a=b HTTP/2.0 [shop.example] %d", path, size)
-				if got := string(ex.Response.Header.Peek("X-Got")); got != want {
+				if got := string(exchange.Response.Header.Peek("X-Got")); got != want {
 					t.Errorf("the upstream got %q, want %q", got, want)
 				}
-				var got bytes.Buffer
-				if err := ex.Response.BodyWriteTo(&got); err != nil || got.String() != sent {
-					t.Errorf("%s: got %d bytes and %v, want %d", path, got.Len(), err, size)
+				var echoed bytes.Buffer
+				if err := exchange.Response.BodyWriteTo(&echoed); err != nil || echoed.String() != body {
+					t.Errorf("%s: got %d bytes and %v, want %d", path, echoed.Len(), err, size)
 				}
-				if err := ex.Response.CloseBodyStream(); err != nil {
+				if err := exchange.Response.CloseBodyStream(); err != nil {
 					t.Error(err)
 				}
 			}
-			if n := connections.Load(); n != 1 {
-				t.Errorf("the requests used %d connections, want one", n)
+
+			if got := connections.Load(); got != 1 {
+				t.Errorf("the requests used %d connections, want 1", got)
 			}
 		})
 	}
@@ -72,7 +79,8 @@ func TestHTTP2Upstream(t *testing.T) {
 // Both sides of a call send messages in turn, as gRPC does.
 func TestHTTP2IsFullDuplex(t *testing.T) {
 	t.Parallel()
-	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, r *http.Request) {
+	// The upstream answers each message in upper case, and sends a trailer when the request ends.
+	url, _ := startH2CUpstream(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Trailer", "Grpc-Status")
 		buffer := make([]byte, 100)
 		for {
@@ -85,33 +93,39 @@ func TestHTTP2IsFullDuplex(t *testing.T) {
 			}
 		}
 	})
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
-	ex := newExchange(t, request("POST", "/"))
+
+	exchange := newExchange(t, request("POST", "/"))
 	body, client := io.Pipe()
-	ex.Request.SetBodyStream(body, -1)
-	go func() { _, _ = io.WriteString(client, "a") }()
-	forward(t, u, ex)
-	answer := make([]byte, 1)
-	for _, message := range []string{"a", "b", "c"} {
-		if message != "a" {
-			_, _ = io.WriteString(client, message)
-		}
-		_, err := io.ReadFull(ex.Response.BodyStream(), answer)
-		if err != nil || string(answer) != strings.ToUpper(message) {
-			t.Fatalf("got %q, %v, want the answer to %q", answer, err, message)
+	exchange.Request.SetBodyStream(body, unknownLength)
+	checkAnswer := func(want string) {
+		t.Helper()
+		got := make([]byte, len(want))
+		if _, err := io.ReadFull(exchange.Response.BodyStream(), got); err != nil || string(got) != want {
+			t.Fatalf("got %q, %v, want %q", got, err, want)
 		}
 	}
+
+	// Forward returns with the response header, which the upstream sends only after the first message.
+	go func() { _, _ = io.WriteString(client, "a") }()
+	forward(t, newTestRoute(t, url), exchange)
+	defer exchange.Response.CloseBodyStream()
+	checkAnswer("A")
+
+	_, _ = io.WriteString(client, "b")
+	checkAnswer("B")
+	_, _ = io.WriteString(client, "c")
+	checkAnswer("C")
+
 	_ = client.Close()
-	if rest, err := io.ReadAll(ex.Response.BodyStream()); err != nil || len(rest) > 0 {
+	if rest, err := io.ReadAll(exchange.Response.BodyStream()); err != nil || len(rest) > 0 {
 		t.Errorf("got %q, %v, want the end", rest, err)
 	}
-	if got := string(ex.Response.Header.Peek("Grpc-Status")); got != "0" {
+	if got := string(exchange.Response.Header.Peek("Grpc-Status")); got != "0" {
 		t.Errorf("got the trailer %q, want 0", got)
 	}
-	_ = ex.Response.CloseBodyStream()
 }
 
-// stoppableBody is a request body that does not end before it is stopped.
+// stoppableBody is a request body that sends nothing, and does not end before the gateway stops it.
 type stoppableBody struct{ stopped chan struct{} }
 
 func (b stoppableBody) Read([]byte) (int, error) {
@@ -121,86 +135,86 @@ func (b stoppableBody) Read([]byte) (int, error) {
 
 func (b stoppableBody) Stop() { close(b.stopped) }
 
-// The upload ends with the response.
+// The upstream responds before the upload has ended. Forward must stop the upload, or it would never return.
 func TestHTTP2ResponseEndsUpload(t *testing.T) {
 	t.Parallel()
-	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) })
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
-	ex := newExchange(t, request("POST", "/"))
-	ex.Request.SetBodyStream(stoppableBody{make(chan struct{})}, -1)
-	forward(t, u, ex)
-	if ex.Response.StatusCode() != http.StatusTeapot {
-		t.Errorf("got %v", ex.Response)
+	url, _ := startH2CUpstream(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) })
+	exchange := newExchange(t, request("POST", "/"))
+	exchange.Request.SetBodyStream(stoppableBody{make(chan struct{})}, unknownLength)
+
+	forward(t, newTestRoute(t, url), exchange)
+
+	if got := exchange.Response.StatusCode(); got != http.StatusTeapot {
+		t.Errorf("got %d, want the upstream's %d", got, http.StatusTeapot)
 	}
 }
 
-func TestHTTP2Failures(t *testing.T) {
+func TestHTTP2FailuresAreRetried(t *testing.T) {
 	t.Parallel()
-	released := make(chan struct{})
-	defer close(released)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	var requests atomic.Int32
-	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, r *http.Request) {
-		requests.Add(1)
-		switch r.URL.Path {
-		case "/cancel":
-			cancel()
-			fallthrough
-		case "/slow":
-			select {
-			case <-r.Context().Done():
-			case <-released:
-			}
-		case "/reset":
-			panic(http.ErrAbortHandler)
-		case "/grpc":
-			w.Header().Set("Content-Type", "application/grpc")
-			w.Header().Set("Grpc-Status", "14")
-		}
-	})
-	b := newTestProxy(t, pool.Options{})
+	f := func(name string, handler http.HandlerFunc, wantErr error) {
+		t.Run(name, func(t *testing.T) {
+			var requests atomic.Int32
+			url, _ := startH2CUpstream(t, func(w http.ResponseWriter, r *http.Request) {
+				requests.Add(1)
+				handler(w, r)
+			})
 
-	type testCase struct {
-		path         string
-		wantErr      error
-		wantRequests int32
-	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.path), func(t *testing.T) {
-			t.Helper()
-			requests.Store(0)
-			u := b.Forwarder("", configFor(url, attempts(1), func(c *UpstreamConfig) {
-				c.Retry.Methods = []string{"GET"}
-			}))
-			_, err := u.Forward(t.Context(), newExchange(t, get(tc.path)))
-			if !errors.Is(err, tc.wantErr) {
-				t.Errorf("%s: got %v, want %v", tc.path, err, tc.wantErr)
+			_, err := tryGet(t, newTestRoute(t, url, withRetries(1)), "/")
+
+			if !errors.Is(err, wantErr) {
+				t.Errorf("got %v, want %v", err, wantErr)
 			}
-			if n := requests.Load(); n != tc.wantRequests {
-				t.Errorf("%s: the upstream got %d requests, want %d", tc.path, n, tc.wantRequests)
+			if got := requests.Load(); got != 2 {
+				t.Errorf("the upstream got %d requests, want the first try and one retry", got)
 			}
 		})
 	}
 
-	f(testCase{path: "/reset", wantErr: ErrUpstream, wantRequests: 2})
-	f(testCase{path: "/grpc", wantRequests: 2}) // UNAVAILABLE is retried like a 503
-	slow := b.Forwarder("", configFor(url, func(c *UpstreamConfig) { c.TimeoutMS = 100 }))
-	if _, err := slow.Forward(t.Context(), newExchange(t, get("/slow"))); !errors.Is(err, ErrTimeout) {
+	resetStream := func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
+	f("a reset stream", resetStream, ErrUpstream)
+
+	// As with a 503, the client gets the last response, which is no error of Forward.
+	grpcUnavailable := func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/grpc")
+		w.Header().Set("Grpc-Status", "14")
+	}
+	f("the gRPC status UNAVAILABLE", grpcUnavailable, nil)
+}
+
+func TestHTTP2RequestTimesOut(t *testing.T) {
+	t.Parallel()
+	url, _ := startH2CUpstream(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+	route := newTestRoute(t, url, withTimeoutMS(100))
+
+	_, err := tryGet(t, route, "/")
+
+	if !errors.Is(err, ErrTimeout) {
 		t.Errorf("got %v, want a timeout", err)
 	}
+}
 
-	ex := newExchange(t, get("/cancel"))
-	for range 2 { // the second time, the context is already cancelled
-		_, err := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url)).Forward(ctx, ex)
+func TestHTTP2RequestEndsWhenItsClientLeaves(t *testing.T) {
+	t.Parallel()
+	ctx, clientLeaves := context.WithCancel(t.Context())
+	defer clientLeaves()
+	url, _ := startH2CUpstream(t, func(_ http.ResponseWriter, r *http.Request) {
+		clientLeaves()
+		<-r.Context().Done()
+	})
+	exchange := newExchange(t, get("/"))
+
+	// The second call finds the context cancelled from the start.
+	for _, when := range []string{"while the upstream works", "before the request is sent"} {
+		_, err := newTestRoute(t, url).Forward(ctx, exchange)
+
+		// fmt writes "%!" if it has to wrap a nil error.
 		if !errors.Is(err, context.Canceled) || strings.Contains(err.Error(), "%!") {
-			t.Errorf("got %v, want that the request is aborted", err)
+			t.Errorf("%s: got %v, want a well-formed cancellation", when, err)
 		}
 	}
 }
 
-// bodyUntil is a body that ends with ctx.
+// bodyUntil is a request body that sends a byte every millisecond, and ends with ctx.
 type bodyUntil struct{ ctx context.Context }
 
 func (b bodyUntil) Read(p []byte) (int, error) {
@@ -213,211 +227,238 @@ func (b bodyUntil) Read(p []byte) (int, error) {
 }
 
 // A gRPC server also knows the deadline of the client, and may reset the request before the gateway does.
-func TestUpstreamResetsExpiredRequest(t *testing.T) {
+func TestResetAtTheDeadlineOfTheClientCountsAsATimeout(t *testing.T) {
 	t.Parallel()
-	url, _ := http2Upstream(t, false, func(_ http.ResponseWriter, r *http.Request) {
+	// The upstream resets the stream when the request body ends, which it does at the deadline.
+	url, _ := startH2CUpstream(t, func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		panic(http.ErrAbortHandler)
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	ex := newExchange(t, request("POST", "/"))
-	ex.Request.SetBodyStream(bodyUntil{ctx}, -1)
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
-	if _, err := u.Forward(ctx, ex); !errors.Is(err, ErrTimeout) {
+	exchange := newExchange(t, request("POST", "/"))
+	exchange.Request.SetBodyStream(bodyUntil{ctx}, unknownLength)
+
+	_, err := newTestRoute(t, url).Forward(ctx, exchange)
+
+	if !errors.Is(err, ErrTimeout) {
 		t.Errorf("got %v, want a timeout", err)
 	}
 }
 
-// A client that sends only a part of its request does not open the circuit breaker.
+// A client that never finishes its request causes a timeout, but does not open the circuit breaker.
 func TestIncompleteHTTP2RequestIsNoFailure(t *testing.T) {
 	t.Parallel()
-	url, _ := http2Upstream(t, false, func(_ http.ResponseWriter, r *http.Request) {
+	url, _ := startH2CUpstream(t, func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 	})
-	b := newTestProxy(t, pool.Options{})
-	oneFailure := func(c *UpstreamConfig) {
+	opensAtOneFailure := func(c *UpstreamConfig) {
 		c.Breaker.Failures = 1
 		c.Breaker.FailureRatio = 0.1 // or the earlier success would excuse the failure
 	}
-	u := b.Forwarder("", configFor(url, oneFailure))
-	forward(t, u, newExchange(t, get("/"))) // opens the connection
-	impatient := b.Forwarder("", configFor(url, oneFailure, func(c *UpstreamConfig) { c.TimeoutMS = 100 }))
-	ex := newExchange(t, request("POST", "/"))
-	ex.Request.SetBodyStream(stoppableBody{make(chan struct{})}, -1)
-	if _, err := impatient.Forward(t.Context(), ex); !errors.Is(err, ErrTimeout) {
+	proxy := newTestProxy(t, pool.Options{})
+	route := newRoute(proxy, url, opensAtOneFailure)
+	mustGet(t, route, "/") // opens the connection
+
+	impatientRoute := newRoute(proxy, url, opensAtOneFailure, withTimeoutMS(100))
+	unfinished := newExchange(t, request("POST", "/"))
+	unfinished.Request.SetBodyStream(stoppableBody{make(chan struct{})}, unknownLength)
+	if _, err := impatientRoute.Forward(t.Context(), unfinished); !errors.Is(err, ErrTimeout) {
 		t.Errorf("got %v, want a timeout", err)
 	}
-	checkBreaker(t, b, "closed")
-	forward(t, u, newExchange(t, get("/")))
+
+	checkBreaker(t, proxy, "closed")
+	mustGet(t, route, "/")
 }
 
-// An upstream that has only HTTP/1.1 causes a clear error instead of garbage.
-func TestHTTP2IsNegotiated(t *testing.T) {
+func TestH2UpstreamThatOffersOnlyHTTP1CausesAClearError(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewUnstartedServer(http.NotFoundHandler())
 	server.Config.ErrorLog = log.New(io.Discard, "", 0)
 	server.StartTLS()
 	defer server.Close()
-	b := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}})
-	u := b.Forwarder("", configFor("h2://"+server.Listener.Addr().String()))
-	_, err := u.Forward(t.Context(), newExchange(t, get("/")))
+	proxy := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}})
+
+	_, err := tryGet(t, newRoute(proxy, "h2://"+server.Listener.Addr().String()), "/")
+
 	if err == nil || !strings.Contains(err.Error(), "no application protocol") {
 		t.Errorf("got %v, want an error about the protocol", err)
 	}
 }
 
-// Many clients share a connection. A header that is too large for the upstream, or for the gateway, must not end it.
-func TestLargeHeadersOverHTTP2(t *testing.T) {
+// Many clients share a connection, so the large header of one request or response must not end it.
+func TestLargeHeadersDoNotEndAnHTTP2Connection(t *testing.T) {
 	t.Parallel()
-	const acceptedHeader = 8 << 10
-	var connections atomic.Int32
-	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	const upstreamLimit = 8 << 10
+	server, connections := newH2CServer(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/large" {
 			for i := range 10 {
 				w.Header().Set(fmt.Sprint("X-Large-", i), strings.Repeat("x", 10_000))
 			}
 		}
-	}))
-	server.Config.Protocols = new(http.Protocols)
-	server.Config.MaxHeaderBytes = acceptedHeader
-	server.Config.Protocols.SetUnencryptedHTTP2(true)
-	server.Config.ConnState = func(_ net.Conn, state http.ConnState) {
-		if state == http.StateNew {
-			connections.Add(1)
-		}
-	}
+	})
+	server.Config.MaxHeaderBytes = upstreamLimit
 	server.Start()
-	t.Cleanup(server.Close)
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("h2c://"+server.Listener.Addr().String()))
-	forward(t, u, newExchange(t, request("GET", "/")))
-	ex := newExchange(t, request("GET", "/"))
-	ex.Request.Header.Set("X-Large", strings.Repeat("x", 2*acceptedHeader))
-	if _, err := u.Forward(t.Context(), ex); !errors.Is(err, ErrHeaderTooLarge) {
-		t.Errorf("a large request header: got %v, want ErrHeaderTooLarge", err)
+	route := newTestRoute(t, "h2c://"+server.Listener.Addr().String())
+	mustGet(t, route, "/") // opens the connection
+
+	// A request header above the upstream's limit is rejected.
+	exchange := newExchange(t, get("/"))
+	exchange.Request.Header.Set("X-Large", strings.Repeat("x", 2*upstreamLimit))
+	if _, err := route.Forward(t.Context(), exchange); !errors.Is(err, ErrHeaderTooLarge) {
+		t.Errorf("a large request header: got %v, want %v", err, ErrHeaderTooLarge)
 	}
-	ex = newExchange(t, request("GET", "/large"))
-	forward(t, u, ex)
-	if got := len(ex.Response.Header.Peek("X-Large-9")); got != 10_000 {
-		t.Errorf("got %d bytes of the last response header, want 10000", got)
+
+	// A response header of 100 kB arrives complete.
+	exchange = newExchange(t, get("/large"))
+	forward(t, route, exchange)
+	if got := len(exchange.Response.Header.Peek("X-Large-9")); got != 10_000 {
+		t.Errorf("the last field of the response has %d bytes, want 10000", got)
 	}
-	if n := connections.Load(); n != 1 {
-		t.Errorf("the requests used %d connections, want one", n)
+
+	if got := connections.Load(); got != 1 {
+		t.Errorf("the requests used %d connections, want 1", got)
 	}
 }
 
-// Small responses can have trailers too.
-func TestTrailersOverHTTP2(t *testing.T) {
+func TestSmallHTTP2ResponseKeepsItsTrailers(t *testing.T) {
 	t.Parallel()
-	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, _ *http.Request) {
+	url, _ := startH2CUpstream(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Trailer", "X-Sum")
 		_, _ = io.WriteString(w, "hello")
 		w.Header()["X-Sum"] = []string{"1", "2"}
 	})
-	ex := newExchange(t, request("GET", "/"))
-	forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(url)), ex)
-	if got := ex.Response.Header.PeekAll("X-Sum"); string(ex.Response.Body()) != "hello" || len(got) != 2 {
-		t.Errorf("got %q with the trailers %q, want two", ex.Response.Body(), got)
+	exchange := newExchange(t, get("/"))
+
+	forward(t, newTestRoute(t, url), exchange)
+
+	if got := exchange.Response.Header.PeekAll("X-Sum"); len(got) != 2 {
+		t.Errorf("got the trailers %q, want two", got)
+	}
+	if got := string(exchange.Response.Body()); got != "hello" {
+		t.Errorf("got the body %q, want hello", got)
 	}
 }
 
-// Browsers get the trailers in the body.
-func TestGRPCWeb(t *testing.T) {
+// Browsers cannot read trailers, so gRPC-Web sends them as a last frame in the body. The upstream sees plain gRPC.
+func TestGRPCWebIsTranslatedToGRPCAndBack(t *testing.T) {
 	t.Parallel()
-	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, r *http.Request) {
+	url, _ := startH2CUpstream(t, func(w http.ResponseWriter, r *http.Request) {
 		if got := r.Header.Get("Content-Type"); got != "application/grpc+proto" {
-			t.Errorf("the upstream got the content type %q", got)
+			t.Errorf("the upstream got the content type %q, want plain gRPC", got)
 		}
 		w.Header().Set("Content-Type", "application/grpc+proto")
-		if r.URL.Path == "/unknown" {
-			w.Header().Set("Content-Type", "text/plain")
-			_, _ = io.WriteString(w, "no such method")
-			return
-		}
-		if r.URL.Path == "/fails" {
+		switch r.URL.Path {
+		case "/echo":
+			w.Header().Set("Trailer", "Grpc-Status")
+			_, _ = io.Copy(w, r.Body)
+			w.Header().Set("Grpc-Status", "0")
+		case "/fails":
 			w.Header().Set("Grpc-Status", "5")
 			w.Header().Set("Grpc-Message", "unknown")
-			return
+		default:
+			w.Header().Set("Content-Type", "text/plain")
+			_, _ = io.WriteString(w, "no such method")
 		}
-		w.Header().Set("Trailer", "Grpc-Status")
-		_, _ = io.Copy(w, r.Body)
-		w.Header().Set("Grpc-Status", "0")
 	})
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
+	route := newTestRoute(t, url)
 
-	type testCase struct {
-		contentType string
+	// A frame has one byte of flags, where 0x80 means trailers, and four bytes of length.
+	const message = "\x00\x00\x00\x00\x02" + "hi"
+	const succeeded = "\x80\x00\x00\x00\x10" + "grpc-status: 0\r\n"
+	const failed = "\x80\x00\x00\x00\x27" + "grpc-status: 5\r\ngrpc-message: unknown\r\n"
+	encode := func(frame string) string { return base64.StdEncoding.EncodeToString([]byte(frame)) }
+	tests := []struct {
+		name        string
 		path        string
-		sent        string
-		want        string
+		contentType string
+		body        string
+
+		wantType string
+		wantBody string
+	}{
+		{
+			name:        "a message and its trailers",
+			path:        "/echo",
+			contentType: "application/grpc-web+proto",
+			body:        message,
+			wantType:    "application/grpc-web+proto",
+			wantBody:    message + succeeded,
+		},
+		{
+			name:        "the text format is in base64",
+			path:        "/echo",
+			contentType: "application/grpc-web-text+proto",
+			body:        encode(message),
+			wantType:    "application/grpc-web-text+proto",
+			wantBody:    encode(message) + encode(succeeded),
+		},
+		{
+			name:        "a failure that is only a header",
+			path:        "/fails",
+			contentType: "application/grpc-web+proto",
+			body:        message,
+			wantType:    "application/grpc-web+proto",
+			wantBody:    failed,
+		},
+		{
+			name:        "a response that is not gRPC stays as it is",
+			path:        "/unknown",
+			contentType: "application/grpc-web+proto",
+			body:        message,
+			wantType:    "text/plain",
+			wantBody:    "no such method",
+		},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.contentType, tc.path), func(t *testing.T) {
-			t.Helper()
-			head := request("POST", tc.path,
-				"Content-Type: "+tc.contentType, fmt.Sprint("Content-Length: ", len(tc.sent)))
-			ex := newExchange(t, head+tc.sent)
-			ex.GRPC = grpc.FormatOf([]byte(tc.contentType))
-			forward(t, u, ex)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			length := fmt.Sprint("Content-Length: ", len(test.body))
+			exchange := newExchange(t, request("POST", test.path, "Content-Type: "+test.contentType, length)+test.body)
+			exchange.GRPC = grpc.FormatOf([]byte(test.contentType))
+
+			forward(t, route, exchange)
+			defer exchange.Response.CloseBodyStream()
+
 			var body bytes.Buffer
-			if err := ex.Response.BodyWriteTo(&body); err != nil || body.String() != tc.want {
-				t.Errorf("%s %s: got %q, %v, want %q", tc.contentType, tc.path, body.String(), err, tc.want)
+			if err := exchange.Response.BodyWriteTo(&body); err != nil || body.String() != test.wantBody {
+				t.Errorf("got %q, %v, want %q", body.String(), err, test.wantBody)
 			}
-			if got := string(ex.Response.Header.ContentType()); got != tc.contentType && tc.path != "/unknown" {
-				t.Errorf("got the content type %q, want %q", got, tc.contentType)
+			if got := string(exchange.Response.Header.ContentType()); got != test.wantType {
+				t.Errorf("got the content type %q, want %q", got, test.wantType)
 			}
-			if got := ex.Response.Header.ContentLength(); got > 0 && got != len(tc.want) {
-				t.Errorf("%s %s: got the content length %d, want %d", tc.contentType, tc.path, got, len(tc.want))
+			if got := exchange.Response.Header.ContentLength(); got > 0 && got != len(test.wantBody) {
+				t.Errorf("got the content length %d, want none or %d", got, len(test.wantBody))
 			}
-			_ = ex.Response.CloseBodyStream()
 		})
 	}
-
-	const message = "\x00\x00\x00\x00\x02hi"
-	const succeeded = "\x80\x00\x00\x00\x10grpc-status: 0\r\n"
-	f(testCase{contentType: "application/grpc-web+proto", path: "/", sent: message, want: message + succeeded})
-	f(testCase{contentType: "application/grpc-web+proto", path: "/unknown", sent: message, want: "no such method"})
-	f(testCase{
-		contentType: "application/grpc-web+proto",
-		path:        "/fails",
-		sent:        message,
-		want:        "\x80\x00\x00\x00\x27grpc-status: 5\r\ngrpc-message: unknown\r\n",
-	})
-	encode := base64.StdEncoding.EncodeToString
-	f(testCase{
-		contentType: "application/grpc-web-text+proto",
-		path:        "/",
-		sent:        encode([]byte(message)),
-		want:        encode([]byte(message)) + encode([]byte(succeeded)),
-	})
 }
 
-func TestGRPCStatus(t *testing.T) {
+// gRPC reports failures with the HTTP status 200. Retries and breakers need the status that HTTP would have used.
+func TestGRPCStatusHasAnHTTPEquivalent(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
+	const none = 0
+	tests := []struct {
+		name        string
 		contentType string
 		grpcStatus  string
 		want        int
+	}{
+		{name: "OK", contentType: "application/grpc", grpcStatus: "0", want: 200},
+		{name: "RESOURCE_EXHAUSTED", contentType: "application/grpc+proto", grpcStatus: "8", want: 429},
+		{name: "RESOURCE_EXHAUSTED in gRPC-Web", contentType: "application/grpc-web", grpcStatus: "8", want: 429},
+		{name: "an unknown code", contentType: "application/grpc", grpcStatus: "99", want: 500},
+		{name: "no status yet", contentType: "application/grpc", want: none},
+		{name: "not gRPC", contentType: "text/plain", grpcStatus: "8", want: none},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.contentType, tc.grpcStatus), func(t *testing.T) {
-			t.Helper()
-			var h fasthttp.ResponseHeader
-			h.SetContentType(tc.contentType)
-			h.Set("Grpc-Status", tc.grpcStatus)
-			if got := grpc.HTTPStatus(&h); got != tc.want {
-				t.Errorf("%s with %q: got %d, want %d", tc.contentType, tc.grpcStatus, got, tc.want)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			var response fasthttp.ResponseHeader
+			response.SetContentType(test.contentType)
+			response.Set("Grpc-Status", test.grpcStatus)
+
+			if got := grpc.HTTPStatus(&response); got != test.want {
+				t.Errorf("%s with %q: got %d, want %d", test.contentType, test.grpcStatus, got, test.want)
 			}
 		})
 	}
-
-	f(testCase{contentType: "application/grpc", grpcStatus: "0", want: 200})
-	f(testCase{contentType: "application/grpc+proto", grpcStatus: "8", want: 429})
-	f(testCase{contentType: "application/grpc", grpcStatus: "99", want: 500})
-	f(testCase{contentType: "application/grpc", grpcStatus: "", want: 0})
-	f(testCase{contentType: "application/grpc-web", grpcStatus: "8", want: 429})
-	f(testCase{contentType: "text/plain", grpcStatus: "8", want: 0})
 }

@@ -27,18 +27,20 @@ func useHTTPSProxy(c *UpstreamConfig) { c.UseHTTPSProxy = true }
 // me:p@ss.
 func startForwardProxy(t *testing.T, addr string) string {
 	t.Helper()
-	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method != http.MethodConnect || r.RequestURI != "example.com:8443" ||
-			r.Header.Get("Proxy-Authorization") != "Basic bWU6cEBzcw==" {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		isAuthorized := r.Header.Get("Proxy-Authorization") == "Basic bWU6cEBzcw=="
+		if r.Method != http.MethodConnect || r.RequestURI != "example.com:8443" || !isAuthorized {
 			w.WriteHeader(http.StatusProxyAuthRequired)
 			return
 		}
+
 		upstream, err := net.Dial("tcp", addr)
 		if err != nil {
 			w.WriteHeader(http.StatusBadGateway)
 			return
 		}
 		defer upstream.Close()
+
 		client, _, _ := http.NewResponseController(w).Hijack()
 		io.WriteString(client, "HTTP/1.1 200 Connection established\r\n\r\n")
 		go func() {
@@ -47,156 +49,183 @@ func startForwardProxy(t *testing.T, addr string) string {
 		}()
 		io.Copy(upstream, client)
 	}))
-	t.Cleanup(s.Close)
-	return s.Listener.Addr().String()
+	t.Cleanup(server.Close)
+	return server.Listener.Addr().String()
 }
 
-func TestUpstreamBehindHTTPSProxy(t *testing.T) {
+// Behind a proxy, the gateway may be unable to resolve the name of an upstream, so it leaves that to the proxy.
+func TestRequestsAndHealthChecksGoThroughTheHTTPSProxy(t *testing.T) {
 	t.Parallel()
-	for scheme, want := range map[string]string{
-		"http":  "HTTP/1.1",
-		"https": "HTTP/1.1",
-		"h2c":   "HTTP/2.0",
-		"h2":    "HTTP/2.0",
-	} {
-		t.Run(scheme, func(t *testing.T) {
+	tests := []struct {
+		scheme    string
+		hasTLS    bool
+		wantProto string
+	}{
+		{scheme: "http", wantProto: "HTTP/1.1"},
+		{scheme: "https", hasTLS: true, wantProto: "HTTP/1.1"},
+		{scheme: "h2c", wantProto: "HTTP/2.0"},
+		{scheme: "h2", hasTLS: true, wantProto: "HTTP/2.0"},
+	}
+	for _, test := range tests {
+		t.Run(test.scheme, func(t *testing.T) {
 			t.Parallel()
+			// The upstream responds with the protocol, and with the proxy's credentials if they have leaked to it.
 			var wasChecked atomic.Bool
-			up := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			upstream := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				if r.URL.Path == "/health" {
 					wasChecked.Store(true)
 				}
 				io.WriteString(w, r.Proto+r.Header.Get("Proxy-Authorization"))
 			}))
-			t.Cleanup(up.Close)
+			t.Cleanup(upstream.Close)
+
 			roots := x509.NewCertPool()
-			up.EnableHTTP2 = scheme == "h2"
-			if scheme == "h2" || scheme == "https" {
-				up.StartTLS()
-				roots.AddCert(up.Certificate())
+			if test.hasTLS {
+				upstream.EnableHTTP2 = test.scheme == "h2"
+				upstream.StartTLS()
+				roots.AddCert(upstream.Certificate())
 			} else {
-				up.Config.Protocols = new(http.Protocols)
-				up.Config.Protocols.SetHTTP1(true)
-				up.Config.Protocols.SetUnencryptedHTTP2(true)
-				up.Start()
+				upstream.Config.Protocols = new(http.Protocols)
+				upstream.Config.Protocols.SetHTTP1(true)
+				upstream.Config.Protocols.SetUnencryptedHTTP2(true)
+				upstream.Start()
 			}
-			p := newTestProxy(t, pool.Options{
+
+			forwardProxy := startForwardProxy(t, upstream.Listener.Addr().String())
+			proxy := newTestProxy(t, pool.Options{
 				TLS:   &tls.Config{RootCAs: roots},
-				Proxy: &httpproxy.Config{HTTPSProxy: "me:p%40ss@" + startForwardProxy(t, up.Listener.Addr().String())},
+				Proxy: &httpproxy.Config{HTTPSProxy: "me:p%40ss@" + forwardProxy},
 				Resolve: func(_ context.Context, host string) ([]netip.Addr, error) {
 					t.Errorf("%s was looked up", host)
 					return nil, net.ErrClosed
 				},
 			})
-			f := p.Forwarder("", configFor(scheme+"://example.com:8443", useHTTPSProxy, func(c *UpstreamConfig) {
-				c.HealthCheck = &pool.HealthCheckConfig{
-					Path:       "/health",
-					IntervalMS: 100,
-					TimeoutMS:  int(testTimeout.Milliseconds()),
-				}
-			}))
-			p.Retain([]*Forwarder{f})
-			ex := newExchange(t, get("/"))
-			forward(t, f, ex)
-			if string(ex.Response.Body()) != want {
-				t.Errorf("got %q, want %q", ex.Response.Body(), want)
+			check := pool.HealthCheckConfig{Path: "/health", IntervalMS: 100, TimeoutMS: 30_000}
+			route := newRoute(proxy, test.scheme+"://example.com:8443", useHTTPSProxy, withHealthCheck(check))
+			activate(proxy, route)
+
+			exchange := newExchange(t, get("/"))
+			forward(t, route, exchange)
+
+			if got := string(exchange.Response.Body()); got != test.wantProto {
+				t.Errorf("got %q, want %q", got, test.wantProto)
 			}
 			testutil.Eventually(t, "a health check has arrived", wasChecked.Load)
 		})
 	}
 }
 
+// The name of an upstream ends in +proxy if its connections go through the proxy.
 func TestWhichUpstreamsUseHTTPSProxy(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		httpsProxy    string // the value of HTTPS_PROXY
-		url           string
-		useHTTPSProxy bool
-		want          string
+	environment := httpproxy.Config{HTTPSProxy: "proxy:3128", NoProxy: "10.0.0.0/8"}
+	tests := []struct {
+		name        string
+		environment httpproxy.Config
+		route       UpstreamConfig
+		wantName    string
+	}{
+		{
+			name:        "a route that asks for the proxy",
+			environment: environment,
+			route:       configFor("https://192.0.2.1", useHTTPSProxy),
+			wantName:    "https://192.0.2.1:443+proxy",
+		},
+		{
+			name:        "a route that does not ask for it",
+			environment: environment,
+			route:       configFor("https://192.0.2.1"),
+			wantName:    "https://192.0.2.1:443",
+		},
+		{
+			name:        "HTTPS_PROXY is not set",
+			environment: httpproxy.Config{NoProxy: "10.0.0.0/8"},
+			route:       configFor("https://192.0.2.1", useHTTPSProxy),
+			wantName:    "https://192.0.2.1:443",
+		},
+		{
+			name:        "an address in NO_PROXY",
+			environment: environment,
+			route:       configFor("https://10.0.0.1", useHTTPSProxy),
+			wantName:    "https://10.0.0.1:443",
+		},
+		{
+			name:        "a loopback address",
+			environment: environment,
+			route:       configFor("https://127.0.0.1", useHTTPSProxy),
+			wantName:    "https://127.0.0.1:443",
+		},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.httpsProxy, tc.url, tc.useHTTPSProxy), func(t *testing.T) {
-			t.Helper()
-			p := newTestProxy(t, pool.Options{
-				Resolve: resolveProxy,
-				Proxy:   &httpproxy.Config{HTTPSProxy: tc.httpsProxy, NoProxy: "10.0.0.0/8"},
-			})
-			config := configFor(tc.url, func(c *UpstreamConfig) { c.UseHTTPSProxy = tc.useHTTPSProxy })
-			if got := p.Forwarder("", config).Name(); got != tc.want {
-				t.Errorf("got %s, want %s", got, tc.want)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			proxy := newTestProxy(t, pool.Options{Resolve: newFakeDNS("127.0.0.1").resolve, Proxy: &test.environment})
+
+			if got := addRoute(proxy, test.route).Name(); got != test.wantName {
+				t.Errorf("got %s, want %s", got, test.wantName)
 			}
 		})
 	}
-
-	f(testCase{
-		httpsProxy:    "proxy:3128",
-		url:           "https://192.0.2.1",
-		useHTTPSProxy: true,
-		want:          "https://192.0.2.1:443+proxy",
-	})
-	f(testCase{httpsProxy: "proxy:3128", url: "https://192.0.2.1", want: "https://192.0.2.1:443"})
-	f(testCase{url: "https://192.0.2.1", useHTTPSProxy: true, want: "https://192.0.2.1:443"})
-	f(testCase{httpsProxy: "proxy:3128", url: "https://10.0.0.1", useHTTPSProxy: true, want: "https://10.0.0.1:443"})
-	f(testCase{httpsProxy: "proxy:3128", url: "https://127.0.0.1", useHTTPSProxy: true, want: "https://127.0.0.1:443"})
 }
 
-func TestErrorsOfHTTPSProxy(t *testing.T) {
+// The password is 4711. Errors are logged, so they must not show it, even if the proxy repeats it in its response.
+func TestErrorsOfHTTPSProxyNameTheCauseButNotThePassword(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
+	tests := []struct {
+		name       string
 		httpsProxy string // the value of HTTPS_PROXY
-		response   string
-		want       string
+		response   string // to CONNECT
+		wantErr    string
+	}{
+		{
+			name:       "the proxy rejects the password",
+			httpsProxy: "http://me:4711@proxy:3128",
+			response:   "HTTP/1.1 407 4711\r\n\r\n",
+			wantErr:    "HTTPS_PROXY proxy:3128: CONNECT failed: status 407 Proxy Authentication Required",
+		},
+		{
+			name:       "the proxy sends garbage",
+			httpsProxy: "http://me:4711@proxy:3128",
+			response:   strings.Repeat("4711", 10_000),
+			wantErr:    "CONNECT failed: the response is not valid HTTP",
+		},
+		{
+			name:       "the proxy does not finish its response",
+			httpsProxy: "http://me:4711@proxy:3128",
+			response:   "HTTP/1.1 200",
+			wantErr:    "CONNECT failed: context deadline exceeded",
+		},
+		{name: "another scheme", httpsProxy: "socks5://me:4711@proxy", wantErr: "HTTPS_PROXY must be http://"},
+		{name: "an unescaped percent", httpsProxy: "http://me:4711%@proxy", wantErr: "HTTPS_PROXY must be http://"},
+		{name: "an unescaped slash", httpsProxy: "http://me:4711/@proxy", wantErr: "HTTPS_PROXY must be http://"},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.httpsProxy, tc.response), func(t *testing.T) {
-			t.Helper()
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				dial := func(context.Context, string, string) (net.Conn, error) {
+				dialForwardProxy := func(context.Context, string, string) (net.Conn, error) {
 					client, server := net.Pipe()
 					go func() {
-						readHead(bufio.NewReader(server))
-						io.WriteString(server, tc.response)
+						_, _ = readRequest(bufio.NewReader(server))
+						_, _ = io.WriteString(server, test.response)
 					}()
 					return client, nil
 				}
-				p := newProxy(pool.Options{
-					Dial:    dial,
-					Resolve: resolveProxy,
-					Proxy:   &httpproxy.Config{HTTPSProxy: tc.httpsProxy},
+				proxy := newProxy(pool.Options{
+					Dial:    dialForwardProxy,
+					Resolve: newFakeDNS("127.0.0.1").resolve,
+					Proxy:   &httpproxy.Config{HTTPSProxy: test.httpsProxy},
 				})
-				defer end(p)
-				forwarder := p.Forwarder("", configFor("https://example.com", useHTTPSProxy, func(c *UpstreamConfig) {
-					c.TimeoutMS = 60_000
-				}))
-				_, err := forwarder.Forward(t.Context(), newExchange(t, get("/")))
-				if err == nil || !strings.Contains(err.Error(), tc.want) || strings.Contains(err.Error(), "4711") {
-					t.Errorf("got %v, want %q and no password", err, tc.want)
+				defer closeAndWait(proxy)
+				route := newRoute(proxy, "https://example.com", useHTTPSProxy, withTimeoutMS(60_000))
+
+				_, err := tryGet(t, route, "/")
+
+				if err == nil || !strings.Contains(err.Error(), test.wantErr) {
+					t.Fatalf("got %v, want %q", err, test.wantErr)
+				}
+				if strings.Contains(err.Error(), "4711") {
+					t.Errorf("the error shows the password: %v", err)
 				}
 			})
 		})
 	}
-
-	const valid = "http://me:4711@proxy:3128"
-	f(testCase{
-		httpsProxy: valid,
-		response:   "HTTP/1.1 407 4711\r\n\r\n",
-		want:       "HTTPS_PROXY proxy:3128: CONNECT failed: status 407 Proxy Authentication Required",
-	})
-	f(testCase{
-		httpsProxy: valid,
-		response:   strings.Repeat("4711", 10_000),
-		want:       "CONNECT failed: the response is not valid HTTP",
-	})
-	f(testCase{httpsProxy: valid, response: "HTTP/1.1 200", want: "CONNECT failed: context deadline exceeded"})
-	for _, invalid := range []string{"socks5://me:4711@proxy", "http://me:4711%@proxy", "http://me:4711/@proxy"} {
-		f(testCase{httpsProxy: invalid, want: "HTTPS_PROXY must be http://"})
-	}
-}
-
-func resolveProxy(context.Context, string) ([]netip.Addr, error) {
-	return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
 }

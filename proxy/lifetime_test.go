@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/pipes"
 )
 
@@ -49,12 +50,13 @@ func withService(t *testing.T, test func(*service)) {
 	}
 }
 
+// runService runs a test in virtual time, with a route to a service that has no pod yet.
 func runService(t *testing.T, scheme string, test func(*service)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		s := &service{T: t, url: scheme + "://192.0.2.1"}
 		s.proxy = newProxy(pool.Options{Dial: s.dial})
-		t.Cleanup(func() { end(s.proxy) })
+		t.Cleanup(func() { closeAndWait(s.proxy) })
 
 		s.configure()
 		test(s)
@@ -107,6 +109,7 @@ func (s *service) switchToNewPod(handler http.HandlerFunc) *pod {
 
 func (p *pod) setHandler(handler http.HandlerFunc) { p.handler.Store(&handler) }
 
+// dial connects to the newest pod.
 func (s *service) dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	s.mu.Lock()
 	target := s.next
@@ -130,28 +133,29 @@ func (c *delayedConn) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
+// handshakes returns how many connections the gateway has opened so far.
 func (s *service) handshakes() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.dialedAt)
 }
 
-// isServed sends a request of one of many clients, and reads the response.
+// isServed sends a request of the client with this number, and reports whether it gets a complete, successful response.
 func (s *service) isServed(ctx context.Context, client int) bool {
-	ex := newExchange(s, get("/"))
-	ex.Client.LimitAddr = netip.AddrFrom4([4]byte{10, 0, byte(client >> 8), byte(client)})
+	exchange := newExchange(s, get("/"))
+	exchange.Client.LimitAddr = netip.AddrFrom4([4]byte{10, 0, byte(client >> 8), byte(client)})
 
-	result, err := s.route.Forward(ctx, ex)
+	result, err := s.route.Forward(ctx, exchange)
 	if err != nil {
 		return false
 	}
 
-	err = ex.Response.BodyWriteTo(io.Discard)
-	return err == nil && result.Status == http.StatusOK && len(ex.Response.Header.Peek("Grpc-Status")) == 0
+	err = exchange.Response.BodyWriteTo(io.Discard)
+	return err == nil && result.Status == http.StatusOK && len(exchange.Response.Header.Peek("Grpc-Status")) == 0
 }
 
-// countFailures sends n requests one after the other, with a pause before each.
-func (s *service) countFailures(n int, pause time.Duration) (failed int) {
+// sendRequests sends n requests one after the other, with a pause before each. It returns how many have failed.
+func (s *service) sendRequests(n int, pause time.Duration) (failed int) {
 	for client := range n {
 		time.Sleep(pause)
 		if !s.isServed(s.Context(), client) {
@@ -180,61 +184,81 @@ func sheddingPod(shed *atomic.Int32) http.HandlerFunc {
 	}
 }
 
-// A failure must end a connection soon enough to leave a broken pod, but not so soon that it harms an overloaded one.
-func TestFailuresShortenTheLifetime(t *testing.T) {
+// A pooled connection would stay with a broken pod for a minute. A failure shortens its lifetime to one second.
+func TestBrokenPodIsLeft(t *testing.T) {
 	t.Parallel()
+	withService(t, func(s *service) {
+		broken := s.switchToNewPod(healthyPod)
+		s.sendRequests(50, 100*time.Millisecond)
 
-	t.Run("a broken pod is left", func(t *testing.T) {
-		withService(t, func(s *service) {
-			broken := s.switchToNewPod(healthyPod)
-			s.countFailures(50, 100*time.Millisecond)
-			broken.setHandler(unavailablePod)
-			s.countFailures(50, 100*time.Millisecond) // until its readiness check fails
+		// The pod fails for 5 s, until the service replaces it.
+		broken.setHandler(unavailablePod)
+		s.sendRequests(50, 100*time.Millisecond)
+		s.switchToNewPod(healthyPod)
+		time.Sleep(time.Second)
 
-			s.switchToNewPod(healthyPod)
-			time.Sleep(time.Second)
-			if failed := s.countFailures(1500, 100*time.Millisecond); failed > 0 {
-				s.Errorf("%d requests have failed after the pod has left", failed)
-			}
-		})
+		if failed := s.sendRequests(1500, 100*time.Millisecond); failed > 0 {
+			s.Errorf("%d requests have failed after the pod has left", failed)
+		}
 	})
+}
 
-	overloaded := func(name string, retries, maxHandshakes int) {
-		t.Run(name, func(t *testing.T) {
+// If each failure ended its connection at once, the handshakes would add to the load of an overloaded pod.
+func TestOverloadedPodGetsFewHandshakes(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name          string
+		retries       int
+		maxHandshakes int
+	}{
+		// The test takes one second, which is how long a connection lives after a failure.
+		{name: "without retries", maxHandshakes: 2},
+		// A failed retry does end its connection. The retry budget allows about 30 retries, and half of them are shed.
+		{name: "with retries", retries: 3, maxHandshakes: 20},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			withService(t, func(s *service) {
-				s.configure(attempts(retries), func(c *UpstreamConfig) { c.Retry.BackoffMS = 1 })
+				s.configure(withRetries(test.retries), func(c *UpstreamConfig) { c.Retry.BackoffMS = 1 })
 				var shed atomic.Int32
 				s.switchToNewPod(sheddingPod(&shed))
 
-				s.countFailures(100, 10*time.Millisecond)
-				if shed.Load() < 40 || s.handshakes() > maxHandshakes {
-					s.Errorf("%d requests were shed, with %d handshakes; want about half, with at most %d",
-						shed.Load(), s.handshakes(), maxHandshakes)
+				s.sendRequests(100, 10*time.Millisecond)
+
+				if got := shed.Load(); got < 40 {
+					s.Errorf("%d requests were shed, want about half of them", got)
+				}
+				if got := s.handshakes(); got > test.maxHandshakes {
+					s.Errorf("got %d handshakes, want at most %d", got, test.maxHandshakes)
 				}
 			})
 		})
 	}
-	overloaded("an overloaded pod keeps its connection", 0, 2)
-	// The retry budget allows about 30 retries, and half of them are shed.
-	overloaded("an overloaded pod gets few handshakes from retries", 3, 20)
+}
 
-	t.Run("a retry that fails ends even a new connection", func(t *testing.T) {
-		withService(t, func(s *service) {
-			s.configure(attempts(2))
-			s.switchToNewPod(healthyPod).setHandler(func(w http.ResponseWriter, r *http.Request) {
-				s.switchToNewPod(healthyPod)
-				unavailablePod(w, r)
-			})
-			if !s.isServed(s.Context(), 0) {
-				s.Error("all tries went to the broken pod")
-			}
+// The first try and the first retry share a connection to the broken pod. The second retry must get a new one.
+func TestFailedRetryEndsEvenANewConnection(t *testing.T) {
+	t.Parallel()
+	withService(t, func(s *service) {
+		s.configure(withRetries(2))
+		s.switchToNewPod(func(w http.ResponseWriter, r *http.Request) {
+			s.switchToNewPod(healthyPod) // for all further connections
+			unavailablePod(w, r)
 		})
-	})
 
-	afterHeader := func(name, scheme string, fail http.HandlerFunc) {
-		t.Run(name+" after the header, "+scheme, func(t *testing.T) {
+		if !s.isServed(s.Context(), 0) {
+			s.Error("all tries went to the broken pod")
+		}
+	})
+}
+
+// The status of such a response is 200, but its connection must still be replaced.
+func TestPodThatFailsAfterTheResponseHeaderIsLeft(t *testing.T) {
+	t.Parallel()
+	f := func(name, scheme string, fail http.HandlerFunc) {
+		t.Run(name+", "+scheme, func(t *testing.T) {
 			runService(t, scheme, func(s *service) {
-				s.configure(func(c *UpstreamConfig) { c.IdleTimeoutMS = 500 })
+				s.configure(withBodyIdleTimeout(500 * time.Millisecond))
 				s.switchToNewPod(func(w http.ResponseWriter, r *http.Request) {
 					w.Header().Set("Content-Type", "application/grpc")
 					_ = http.NewResponseController(w).Flush()
@@ -246,63 +270,102 @@ func TestFailuresShortenTheLifetime(t *testing.T) {
 				}
 
 				s.switchToNewPod(healthyPod)
-				if failed := s.countFailures(3, time.Second); failed > 0 {
+
+				if failed := s.sendRequests(3, time.Second); failed > 0 {
 					s.Errorf("%d requests have failed after the pod has left", failed)
 				}
 			})
 		})
 	}
+
 	for _, scheme := range []string{"http", "h2c"} {
-		afterHeader("a stall", scheme, hangingPod)
-		afterHeader("an abort", scheme, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
+		f("a stall", scheme, hangingPod)
+		f("an abort", scheme, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
 	}
-	afterHeader("a gRPC status", "h2c", func(w http.ResponseWriter, _ *http.Request) {
+	f("the gRPC status UNAVAILABLE", "h2c", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set(http.TrailerPrefix+"Grpc-Status", "14")
 	})
 }
 
+// A pod hangs and is replaced, but the gateway still has a connection to it. Whatever ends the first request that hangs
+// there, later requests must get a new connection.
 func TestHangingPodIsLeft(t *testing.T) {
 	t.Parallel()
+	const never = time.Hour
+	tests := []struct {
+		name         string
+		timeoutMS    int
+		deadline     time.Duration // of each client, as in grpc-timeout
+		disconnectAt time.Duration // how long each client waits
 
-	type testCase struct {
-		timeoutMS int
-		deadline  time.Duration // of the client, as in grpc-timeout
-		patience  time.Duration // until the client disconnects
-		wantAfter time.Duration // from when on all requests are served
+		wantServedFrom time.Duration // requests that begin this long after the switch must succeed
+	}{
+		{
+			name:           "timeout_ms expires",
+			timeoutMS:      500,
+			deadline:       never,
+			disconnectAt:   never,
+			wantServedFrom: time.Second,
+		},
+		{
+			name:           "the deadline of the client expires",
+			timeoutMS:      120_000,
+			deadline:       200 * time.Millisecond,
+			disconnectAt:   never,
+			wantServedFrom: time.Second,
+		},
+		{
+			name:           "clients cancel just before their deadline",
+			timeoutMS:      120_000,
+			deadline:       200 * time.Millisecond,
+			disconnectAt:   200*time.Millisecond - time.Nanosecond,
+			wantServedFrom: time.Second,
+		},
+		{
+			name:           "clients give up",
+			timeoutMS:      120_000,
+			deadline:       never,
+			disconnectAt:   2 * time.Second,
+			wantServedFrom: 3 * time.Second,
+		},
+		{
+			name:           "clients wait, so only the age of the connection helps",
+			timeoutMS:      120_000,
+			deadline:       never,
+			disconnectAt:   never,
+			wantServedFrom: transport.MaxConnAge,
+		},
 	}
-	f := func(name string, tc testCase) {
-		t.Run(name, func(t *testing.T) {
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			withService(t, func(s *service) {
-				s.configure(func(c *UpstreamConfig) { c.TimeoutMS = tc.timeoutMS })
+				s.configure(withTimeoutMS(test.timeoutMS))
 				old := s.switchToNewPod(healthyPod)
-				s.countFailures(50, 100*time.Millisecond)
+				s.sendRequests(50, 100*time.Millisecond)
+
 				old.setHandler(hangingPod)
 				s.switchToNewPod(healthyPod)
 
+				// Each second, another client sends a request.
 				var clients sync.WaitGroup
-				defer clients.Wait()
 				for client := range 100 {
 					at := time.Duration(client) * time.Second
 					clients.Go(func() {
 						time.Sleep(at)
-						ctx, cancel := context.WithTimeout(s.Context(), tc.deadline)
-						defer time.AfterFunc(tc.patience, cancel).Stop()
-						if !s.isServed(ctx, client) && at >= tc.wantAfter {
+						ctx, cancel := context.WithTimeout(s.Context(), test.deadline)
+						disconnect := time.AfterFunc(test.disconnectAt, cancel)
+						defer disconnect.Stop()
+
+						isServed := s.isServed(ctx, client)
+						if at >= test.wantServedFrom && !isServed {
 							s.Errorf("a request after %v has failed", at)
 						}
 					})
 				}
+				clients.Wait()
 			})
 		})
 	}
-
-	const never = time.Hour
-	f("timeout_ms", testCase{timeoutMS: 500, deadline: never, patience: never, wantAfter: time.Second})
-	f("deadline", testCase{timeoutMS: 120_000, deadline: time.Second / 5, patience: never, wantAfter: time.Second})
-	f("clients cancel just before their deadline",
-		testCase{timeoutMS: 120_000, deadline: time.Second / 5, patience: time.Second/5 - 1, wantAfter: time.Second})
-	f("clients give up", testCase{timeoutMS: 120_000, deadline: never, patience: 2 * time.Second, wantAfter: 3 * time.Second})
-	f("clients wait", testCase{timeoutMS: 120_000, deadline: never, patience: never, wantAfter: time.Minute})
 }
 
 // Type-ahead clients cancel most of their requests, and the readers of event streams all of them.
@@ -318,46 +381,58 @@ func TestCanceledRequestsKeepTheHTTP2Connection(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runService(t, "h2c", func(s *service) {
 				s.switchToNewPod(handler)
+
+				// One client after the other sends a request, and cancels it after 300 ms.
 				for client := range 20 {
 					ctx, cancel := context.WithCancel(s.Context())
 					time.AfterFunc(300*time.Millisecond, cancel)
-					s.isServed(ctx, client)
+					_ = s.isServed(ctx, client)
 				}
-				if s.handshakes() != 1 {
-					s.Errorf("got %d handshakes, want 1", s.handshakes())
+
+				if got := s.handshakes(); got != 1 {
+					s.Errorf("got %d handshakes, want 1", got)
 				}
 			})
 		})
 	}
 }
 
+// A connection gets requests for at most a minute, even if its pod works. A longer stream on it is not cut off.
 func TestRequestsMoveWithinAMinute(t *testing.T) {
 	t.Parallel()
 	withService(t, func(s *service) {
-		const streamSeconds = 100
+		const streamSeconds = 100 // it has one byte a second
 		old := s.switchToNewPod(func(w http.ResponseWriter, r *http.Request) {
-			for i := 0; r.URL.Path == "/stream" && i < streamSeconds; i++ {
+			if r.URL.Path != "/stream" {
+				return
+			}
+			for range streamSeconds {
 				_, _ = io.WriteString(w, ".")
 				_ = http.NewResponseController(w).Flush()
 				time.Sleep(time.Second)
 			}
 		})
 
+		// The old pod gets a stream and an ordinary request.
 		stream := newExchange(s, get("/stream"))
 		forward(s.T, s.route, stream)
 		var received strings.Builder
 		var reader sync.WaitGroup
 		reader.Go(func() { _ = stream.Response.BodyWriteTo(&received) })
+		failed := s.sendRequests(1, 0)
 
-		failed := s.countFailures(1, 0)
+		// Two minutes of requests follow the switch.
 		s.switchToNewPod(healthyPod)
-		failed += s.countFailures(60, time.Second)
-		before := old.requests.Load()
-		failed += s.countFailures(60, time.Second)
+		failed += s.sendRequests(60, time.Second)
+		afterAMinute := old.requests.Load()
+		failed += s.sendRequests(60, time.Second)
 		reader.Wait()
 
-		if late := old.requests.Load() - before; failed > 0 || late > 0 {
-			s.Errorf("%d requests have failed, and %d have reached the old pod after a minute", failed, late)
+		if failed > 0 {
+			s.Errorf("%d requests have failed", failed)
+		}
+		if late := old.requests.Load() - afterAMinute; late > 0 {
+			s.Errorf("%d requests have reached the old pod after a minute", late)
 		}
 		if received.Len() != streamSeconds {
 			s.Errorf("the stream has %d bytes, want %d", received.Len(), streamSeconds)
@@ -368,33 +443,39 @@ func TestRequestsMoveWithinAMinute(t *testing.T) {
 	})
 }
 
+// Each connection lives for a random time from 45 to 60 s, so that an upstream does not get all handshakes at once.
 func TestConnectionsDoNotEndTogether(t *testing.T) {
 	t.Parallel()
 	runService(t, "http", func(s *service) {
-		const conns = 100
 		s.switchToNewPod(func(http.ResponseWriter, *http.Request) { time.Sleep(time.Second) })
 
+		// 100 clients begin together, and each keeps a connection busy for 70 s.
+		const conns = 100
 		var clients sync.WaitGroup
 		for client := range conns {
 			clients.Go(func() {
 				for range 70 {
-					s.isServed(s.Context(), client)
+					_ = s.isServed(s.Context(), client)
 				}
 			})
 		}
 		clients.Wait()
 
-		perSecond := map[int64]int{}
-		for _, at := range s.dialedAt[conns:] {
-			perSecond[at.Unix()]++
+		if got := s.handshakes(); got != 2*conns {
+			s.Fatalf("got %d handshakes, want each of %d connections to be replaced once", got, conns)
 		}
-		if s.handshakes() != 2*conns || len(perSecond) < 10 {
-			s.Errorf("got these reconnects per second: %v, want %d in at least ten seconds", perSecond, conns)
+		reconnects := map[int64]int{} // by second
+		for _, at := range s.dialedAt[conns:] {
+			reconnects[at.Unix()]++
+		}
+		if len(reconnects) < 10 {
+			s.Errorf("got the reconnects %v, want them in at least ten different seconds", reconnects)
 		}
 	})
 }
 
-func idleTimeout(ms int) func(*UpstreamConfig) {
+// withConnIdleTimeout sets connections.idle_timeout_ms, which is how long an unused connection stays in the pool.
+func withConnIdleTimeout(ms int) func(*UpstreamConfig) {
 	return func(c *UpstreamConfig) {
 		c.Connections = &pool.ConnectionsConfig{}
 		c.Connections.SetDefaults()
@@ -402,39 +483,43 @@ func idleTimeout(ms int) func(*UpstreamConfig) {
 	}
 }
 
-func TestIdleTimeout(t *testing.T) {
+func TestConnectionIsReusedOnlyWithinItsIdleTimeout(t *testing.T) {
 	t.Parallel()
 	withService(t, func(s *service) {
-		p := s.switchToNewPod(healthyPod)
+		pod := s.switchToNewPod(healthyPod)
 
-		// expect sends three requests, of which the last two can reuse a connection.
-		expect := func(pause time.Duration, wantHandshakes int) {
+		// checkReuse sends three requests with pauses between them. The last two either reuse a connection, or both
+		// need a handshake.
+		const reused, notReused = 0, 2
+		checkReuse := func(pause time.Duration, wantHandshakes int) {
 			s.Helper()
-			failed := s.countFailures(1, 0)
+			failed := s.sendRequests(1, 0)
 			before := s.handshakes()
-			failed += s.countFailures(2, pause)
+			failed += s.sendRequests(2, pause)
 			if got := s.handshakes() - before; got != wantHandshakes || failed > 0 {
 				s.Errorf("with pauses of %v, got %d handshakes and %d failures, want %d and none",
 					pause, got, failed, wantHandshakes)
 			}
 		}
 
-		expect(1400*time.Millisecond, 0)
-		expect(1600*time.Millisecond, 2) // well before gunicorn closes the connection, after 2 s
+		// The default is 1.5 s, which is well before gunicorn closes a connection, after 2 s.
+		checkReuse(1400*time.Millisecond, reused)
+		checkReuse(1600*time.Millisecond, notReused)
 
 		// Each reload applies at once, although there is an idle connection.
-		s.configure(idleTimeout(30_000))
-		expect(20*time.Second, 0)
+		s.configure(withConnIdleTimeout(30_000))
+		checkReuse(20*time.Second, reused)
 
-		s.configure(idleTimeout(0))
-		expect(0, 2)
+		s.configure(withConnIdleTimeout(0))
+		checkReuse(0, notReused)
 		synctest.Wait()
-		if n := p.open.Load(); n != 0 {
+		if n := pod.open.Load(); n != 0 {
 			s.Errorf("%d connections are still open", n)
 		}
 	})
 }
 
+// A new connection that still waits for the first bytes of its server must not be closed as idle.
 func TestIdleTimeoutCanBeShorterThanARoundTrip(t *testing.T) {
 	t.Parallel()
 	withService(t, func(s *service) {
@@ -442,8 +527,8 @@ func TestIdleTimeoutCanBeShorterThanARoundTrip(t *testing.T) {
 		s.delay = 100 * time.Millisecond
 
 		for _, ms := range []int{0, 10} {
-			s.configure(idleTimeout(ms))
-			if failed := s.countFailures(3, time.Second); failed > 0 {
+			s.configure(withConnIdleTimeout(ms))
+			if failed := s.sendRequests(3, time.Second); failed > 0 {
 				s.Errorf("%d requests have failed with an idle timeout of %d ms", failed, ms)
 			}
 		}
@@ -452,32 +537,38 @@ func TestIdleTimeoutCanBeShorterThanARoundTrip(t *testing.T) {
 
 func TestIdleTimeoutOfZeroSendsConnectionClose(t *testing.T) {
 	t.Parallel()
-	primary := startTestServer(t, always("HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n"))
-	backup := startTestServer(t, always(ok))
+	closing := startUpstream(t, always("HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n"))
+	pooling := startUpstream(t, always(okResponse))
 
-	p := newTestProxy(t, pool.Options{})
-	closing := p.Forwarder("closing", configFor(primary.url, idleTimeout(0)))
-	both := p.Forwarder("both", configFor("", attempts(1), func(c *UpstreamConfig) {
-		c.Upstreams = []WeightedURL{{URL: primary.url}, {URL: backup.url, Backup: true}}
-		c.Connections = nil
-	}))
-	p.Retain([]*Forwarder{closing, both})
+	// The first route sets the idle timeout of its upstream. The second route inherits it for that upstream only.
+	proxy := newTestProxy(t, pool.Options{})
+	direct := proxy.Forwarder("direct", configFor(closing.url, withConnIdleTimeout(0)))
+	failover := proxy.Forwarder("failover", configFor("",
+		withUpstreams(WeightedURL{URL: closing.url}, WeightedURL{URL: pooling.url, Backup: true}),
+		withRetries(1),
+		func(c *UpstreamConfig) { c.Connections = nil },
+	))
+	activate(proxy, direct, failover)
 
-	forward(t, both, newExchange(t, get("/")))
-	if !strings.Contains(primary.last(t), "Connection: close") || strings.Contains(backup.last(t), "Connection") {
-		t.Errorf("got %q and %q, want Connection: close only for the primary", primary.last(t), backup.last(t))
+	// The header of the first try must not remain in the retry at the other upstream.
+	mustGet(t, failover, "/")
+	if got := closing.lastRequest(t); !strings.Contains(got, "Connection: close") {
+		t.Errorf("the first try was %q, want Connection: close", got)
+	}
+	if got := pooling.lastRequest(t); strings.Contains(got, "Connection") {
+		t.Errorf("the retry was %q, want no Connection header", got)
 	}
 
-	// The upstream refuses the WebSocket, and leaves the connection open.
+	// A WebSocket needs the header for its upgrade. The upstream refuses it, and leaves the connection open.
 	for range 2 {
 		webSocket := newExchange(t, get("/"))
 		webSocket.Upgrade = true
-		forward(t, closing, webSocket)
+		forward(t, direct, webSocket)
 	}
-	if got := primary.last(t); !strings.Contains(got, "Connection: Upgrade") || strings.Contains(got, "close") {
-		t.Errorf("a WebSocket has sent %q", got)
+	if got := closing.lastRequest(t); !strings.Contains(got, "Connection: Upgrade") || strings.Contains(got, "close") {
+		t.Errorf("a WebSocket has sent %q, want only Connection: Upgrade", got)
 	}
-	if n := primary.connections(); n != 3 {
-		t.Errorf("three requests have used %d connections", n)
+	if got := closing.connections(); got != 3 {
+		t.Errorf("three requests have used %d connections, want one each", got)
 	}
 }

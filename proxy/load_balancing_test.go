@@ -9,49 +9,48 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-func TestHashKey(t *testing.T) {
+func TestHashUsesTheClientAddressIfThereIsNoKey(t *testing.T) {
 	t.Parallel()
-	ex := newExchange(t, get("/"))
-	address := netip.MustParseAddr("203.0.113.9").As16()
-	if got := ex.hash(); got != xxhash.Sum64(address[:]) {
-		t.Errorf("without a key: got %x, want the hash of the address", got)
+	exchange := newExchange(t, get("/"))
+	address := exchange.Client.IP.As16()
+	if got, want := exchange.hash(), xxhash.Sum64(address[:]); got != want {
+		t.Errorf("without a key: got %x, want the hash of the address, %x", got, want)
 	}
-	ex.HashKey = "alice"
-	if got := ex.hash(); got != xxhash.Sum64String("alice") {
-		t.Errorf("got %x, want the hash of the key", got)
+
+	exchange.HashKey = "alice"
+	if got, want := exchange.hash(), xxhash.Sum64String("alice"); got != want {
+		t.Errorf("got %x, want the hash of the key, %x", got, want)
 	}
 }
 
-// One backend is busy, and the breaker of the other one is open. A connection of the busy one becomes free while a
-// backend is selected.
+// One backend is full, and the breaker of the other one is open. If the full one gets a free connection in the middle
+// of the selection, the request must not overlook it and fail.
 func TestConnectionBecomesFreeDuringSelection(t *testing.T) {
 	t.Parallel()
-	var release func()
-	w := newFakeNetwork(backendA, backendB)
-	b := newTestProxy(t, pool.Options{
-		Dial: w.dial,
-		Now: func() time.Time {
-			if release != nil {
-				release()
-			}
-			return time.Now()
-		},
-	})
-	upstreams := several(WeightedURL{URL: "http://" + backendA}, WeightedURL{URL: "http://" + backendB})
-	u := b.Forwarder("", configFor("", upstreams))
-	if _, err := b.Override(backendB, "open", time.Hour); err != nil {
-		t.Fatal(err)
+	// The selection reads the clock when it asks the open breaker, which lets the test act at that moment.
+	onClockRead := func() {}
+	now := func() time.Time {
+		onClockRead()
+		return time.Now()
 	}
-	u.config.Connections = &pool.ConnectionsConfig{Max: 1}
-	b.Retain([]*Forwarder{b.Forwarder("", u.config)})
-	busy := u.balancer.Backends()[0].Conns
-	if _, err := busy.Acquire(t.Context(), netip.Addr{}, 0); err != nil {
-		t.Fatal(err)
-	}
-	release = sync.OnceFunc(func() { busy.Release(netip.Addr{}) })
-	if res := forward(t, u, newExchange(t, get("/"))); res.Upstream != backendA {
-		t.Errorf("served by %s", res.Upstream)
+	proxy := newTestProxy(t, pool.Options{Dial: newFakeNetwork(backendA, backendB).dial, Now: now})
+	urls := []string{"http://" + backendA, "http://" + backendB}
+	route := addRoute(proxy, configForAll(urls, withConnections(pool.ConnectionsConfig{Max: 1})))
+	activate(proxy, route)
+
+	const noWait = 0
+	var client netip.Addr
+	connsOfA := route.balancer.Backends()[0].Conns
+	testutil.Must(connsOfA.Acquire(t.Context(), client, noWait))
+	testutil.Must(proxy.Override(backendB, "open", time.Hour))
+
+	onClockRead = sync.OnceFunc(func() { connsOfA.Release(client) })
+	result := mustGet(t, route, "/")
+
+	if result.Upstream != backendA {
+		t.Errorf("served by %s, want %s", result.Upstream, backendA)
 	}
 }

@@ -9,288 +9,341 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// received forwards a request to an upstream whose response has these header lines. UP stands for its address, PORT for
-// its port. It returns the values of a header that the client gets, joined by " | ".
-func received(t *testing.T, c UpstreamConfig, path, header, name string, change ...func(*Exchange)) string {
+// upstreamAddr is the address of the upstream in these tests.
+const upstreamAddr = "10.0.0.5:8080"
+
+// routeWithPrefix returns a route to upstreamAddr that strips the prefix /shop.
+func routeWithPrefix(changes ...configChange) UpstreamConfig {
+	return configFor("http://"+upstreamAddr, append([]configChange{withStripPrefix("/shop")}, changes...)...)
+}
+
+// newHTTPSExchange returns a GET request for https://shop.example and a path.
+func newHTTPSExchange(t *testing.T, path string) *Exchange {
 	t.Helper()
-	var up *testServer
-	up = startTestServer(t, func(int, string) string {
-		_, port, _ := strings.Cut(up.addr, ":")
-		lines := strings.NewReplacer("UP", up.addr, "PORT", port).Replace(header)
-		return "HTTP/1.1 302 Found\r\n" + lines + "\r\nContent-Length: 0\r\n\r\n"
-	})
-	c.URL = strings.Replace(c.URL, "UP", up.addr, 1)
-	ex := newExchange(t, get(path))
-	ex.Client.Scheme = "https"
-	for _, f := range change {
-		f(ex)
-	}
-	forward(t, newTestProxy(t, pool.Options{}).Forwarder("", c), ex)
-	return strings.ReplaceAll(field(strings.ReplaceAll(ex.Response.Header.String(), "\r", ""), name), up.addr, "UP")
+	exchange := newExchange(t, get(path))
+	exchange.Client.Scheme = "https"
+	return exchange
 }
 
-func strip(prefix string) func(*UpstreamConfig) {
-	return func(c *UpstreamConfig) { c.StripPrefix = prefix }
+// rewriteHeader forwards a request to an upstream that responds with a 302 and this header, such as "Location: /a". It
+// returns the values of that header as the client gets them, joined by " | ".
+func rewriteHeader(t *testing.T, config UpstreamConfig, exchange *Exchange, header string) string {
+	t.Helper()
+	upstream := newMemoryUpstream(always("HTTP/1.1 302 Found\r\n" + header + "\r\nContent-Length: 0\r\n\r\n"))
+	forward(t, addRoute(newTestProxy(t, pool.Options{Dial: upstream.dial}), config), exchange)
+
+	name, _, _ := strings.Cut(header, ":")
+	return headerValue(exchange.Response.Header.String(), name)
 }
 
-// URLs that point to the upstream are rewritten to the address that the client used.
-func TestRedirects(t *testing.T) {
+// Clients cannot reach the upstream at 10.0.0.5:8080, so its URLs become paths on the host that the client used.
+func TestRedirectsToTheUpstreamBecomePublicPaths(t *testing.T) {
 	t.Parallel()
+	tests := []struct {
+		basePath    string // in the URL of the upstream
+		stripPrefix string
+		path        string // that the client requests
+		location    string // that the upstream sends
+		want        string
+	}{
+		{path: "/a", location: "http://10.0.0.5:8080/b?c=http://10.0.0.5:8080#d", want: "/b?c=http://10.0.0.5:8080#d"},
+		{path: "/a", location: "HTTP://10.0.0.5:8080", want: "/"},
+		{path: "/a", location: "http://10.0.0.5:8080?q", want: "/?q"},
 
-	type testCase struct {
-		config   UpstreamConfig
-		path     string
-		location string
-		want     string
+		// Without the dot, browsers would read these paths as another host.
+		{path: "/a", location: "http://10.0.0.5:8080//other.example", want: "/.//other.example"},
+		{path: "/a", location: `http://10.0.0.5:8080/\other.example`, want: `/./\other.example`},
+		{path: "/a", location: "http://10.0.0.5:8080/\t/other.example", want: "/./\t/other.example"},
+
+		// A prefix that was stripped from the request is added again.
+		{stripPrefix: "/shop", path: "/shop/a", location: "http://10.0.0.5:8080/login", want: "/shop/login"},
+		{stripPrefix: "/shop", path: "/shop", location: "http://10.0.0.5:8080/", want: "/shop/"},
+		{stripPrefix: "/shop", path: "/other", location: "http://10.0.0.5:8080/login", want: "/login"},
+
+		// Applications that know their prefix have already added it.
+		{stripPrefix: "/shop", path: "/shop/a", location: "http://10.0.0.5:8080/shop/login", want: "/shop/login"},
+		{stripPrefix: "/shop", path: "/shop/a", location: "http://10.0.0.5:8080/shopping", want: "/shop/shopping"},
+
+		// The base path is removed.
+		{basePath: "/v1", path: "/a", location: "http://10.0.0.5:8080/v1", want: "/"},
+		{
+			basePath:    "/v1",
+			stripPrefix: "/shop",
+			path:        "/shop/a",
+			location:    "http://10.0.0.5:8080/v1/login",
+			want:        "/shop/login",
+		},
+		{
+			basePath:    "/shop/v1",
+			stripPrefix: "/shop",
+			path:        "/shop/a",
+			location:    "http://10.0.0.5:8080/shop/v1/b",
+			want:        "/shop/b",
+		},
+
+		// A path without a host stays. It can mean another application on the public host, or contain the prefix.
+		{stripPrefix: "/shop", path: "/shop/login", location: "/login", want: "/login"},
+		{stripPrefix: "/shop", path: "/shop/a", location: "/shop/login", want: "/shop/login"},
+		{stripPrefix: "/shop", path: "/shop/a", location: "../login", want: "../login"},
+
+		// A redirect that only adds or removes the last slash of the request does get the prefix.
+		{stripPrefix: "/shop", path: "/shop/a", location: "/a/?q=1", want: "/shop/a/?q=1"},
+		{stripPrefix: "/shop", path: "/shop/a/", location: "/a", want: "/shop/a"},
+		{stripPrefix: "/shop", path: "/shop/shop", location: "http://10.0.0.5:8080/shop/", want: "/shop/shop/"},
+
+		// Without a prefix, such a path can also be public, so it stays.
+		{basePath: "/v1", path: "/a", location: "/v1/a/", want: "/v1/a/"},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.path, tc.location), func(t *testing.T) {
-			t.Helper()
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.path, test.location), func(t *testing.T) {
+			config := configFor("http://"+upstreamAddr+test.basePath, withStripPrefix(test.stripPrefix))
 			for _, name := range []string{"Location", "Content-Location"} {
-				if got := received(t, tc.config, tc.path, name+": "+tc.location, name); got != tc.want {
-					t.Errorf("%s: %s %s: got %s, want %s", tc.path, name, tc.location, got, tc.want)
+				got := rewriteHeader(t, config, newHTTPSExchange(t, test.path), name+": "+test.location)
+				if got != test.want {
+					t.Errorf("%s: %s: got %s, want %s", name, test.location, got, test.want)
 				}
 			}
 		})
 	}
-
-	plain := configFor("http://UP")
-	shop := configFor("http://UP", strip("/shop"))
-	f(testCase{config: plain, path: "/a", location: "http://UP/b?c=http://UP#d", want: "/b?c=http://UP#d"})
-	f(testCase{config: plain, path: "/a", location: "HTTP://UP", want: "/"})
-	f(testCase{config: plain, path: "/a", location: "http://UP?q", want: "/?q"})
-	f(testCase{config: plain, path: "/a", location: "http://UP//other.example", want: "/.//other.example"})
-	f(testCase{config: plain, path: "/a", location: `http://UP/\other.example`, want: `/./\other.example`})
-	f(testCase{config: plain, path: "/a", location: "http://UP/\t/other.example", want: "/./\t/other.example"})
-	f(testCase{config: shop, path: "/shop/a", location: "http://UP/login", want: "/shop/login"})
-	f(testCase{config: shop, path: "/shop", location: "http://UP/", want: "/shop/"})
-	f(testCase{config: shop, path: "/other", location: "http://UP/login", want: "/login"})
-	// Applications that know their prefix have already added it.
-	f(testCase{config: shop, path: "/shop/a", location: "http://UP/shop/login", want: "/shop/login"})
-	f(testCase{config: shop, path: "/shop/a", location: "http://UP/shopping", want: "/shop/shopping"})
-	f(testCase{
-		config:   configFor("http://UP/v1", strip("/shop")),
-		path:     "/shop/a",
-		location: "http://UP/v1/login",
-		want:     "/shop/login",
-	})
-	f(testCase{
-		config:   configFor("http://UP/shop/v1", strip("/shop")),
-		path:     "/shop/a",
-		location: "http://UP/shop/v1/b",
-		want:     "/shop/b",
-	})
-	f(testCase{config: configFor("http://UP/v1"), path: "/a", location: "http://UP/v1", want: "/"})
-	// A path without a host can mean another application on the public host, or contain the prefix.
-	f(testCase{config: shop, path: "/shop/login", location: "/login", want: "/login"})
-	f(testCase{config: shop, path: "/shop/a", location: "/shop/login", want: "/shop/login"})
-	f(testCase{config: shop, path: "/shop/a", location: "../login", want: "../login"})
-	// But not if it only differs by the slash at the end.
-	f(testCase{config: shop, path: "/shop/a", location: "/a/?q=1", want: "/shop/a/?q=1"})
-	f(testCase{config: shop, path: "/shop/a/", location: "/a", want: "/shop/a"})
-	f(testCase{config: shop, path: "/shop/shop", location: "http://UP/shop/", want: "/shop/shop/"})
-	// This path can also be public.
-	f(testCase{config: configFor("http://UP/v1"), path: "/a", location: "/v1/a/", want: "/v1/a/"})
-	// Other hosts.
-	f(testCase{config: shop, path: "/shop/a", location: "http://UP0/login", want: "http://UP0/login"})
-	f(testCase{
-		config:   shop,
-		path:     "/shop/a",
-		location: "https://login.example/?back=http://UP/",
-		want:     "https://login.example/?back=http://UP/",
-	})
-	f(testCase{config: shop, path: "/shop/a", location: "https://login.example", want: "https://login.example"})
-	f(testCase{config: shop, path: "/shop/a", location: "http://127.0.0.1/", want: "http://127.0.0.1/"})
-	f(testCase{config: shop, path: "/shop/a", location: "http://UP@login.example/", want: "http://UP@login.example/"})
-	f(testCase{config: shop, path: "/shop/a", location: "app://UP/login", want: "app://UP/login"})
-	f(testCase{config: shop, path: "/shop/a", location: "//login.example/a", want: "//login.example/a"})
-	f(testCase{config: shop, path: "/shop/a", location: "///UP/login", want: "///UP/login"})
 }
 
-func TestRedirectsToEachFormOfTheAddress(t *testing.T) {
+// The upstream is http://10.0.0.5:8080. Some of these URLs look like it, but none leads there.
+func TestRedirectsToOtherHostsStayAsTheyAre(t *testing.T) {
 	t.Parallel()
-	f := func(c UpstreamConfig, location, want string) {
-		t.Helper()
-		t.Run(testutil.CaseName(c.PreserveHost, c.UpstreamHost, location), func(t *testing.T) {
-			t.Helper()
-			if got := received(t, c, "/shop/docs", "Location: "+location, "Location"); got != want {
-				t.Errorf("got %s, want %s", got, want)
+	for _, location := range []string{
+		"http://10.0.0.5:80800/login",
+		"https://login.example/?back=http://10.0.0.5:8080/",
+		"https://login.example",
+		"http://10.0.0.5/",
+		"http://10.0.0.5:8080@login.example/",
+		"app://10.0.0.5:8080/login",
+		"//login.example/a",
+		"///10.0.0.5:8080/login",
+	} {
+		t.Run(testutil.CaseName(location), func(t *testing.T) {
+			for _, name := range []string{"Location", "Content-Location"} {
+				got := rewriteHeader(t, routeWithPrefix(), newHTTPSExchange(t, "/shop/a"), name+": "+location)
+				if got != location {
+					t.Errorf("%s: got %s, want %s", name, got, location)
+				}
 			}
 		})
 	}
-	named := configFor("http://UP", strip("/shop"), func(c *UpstreamConfig) { c.UpstreamHost = "app.internal" })
-	preserved := configFor("http://UP", strip("/shop"), func(c *UpstreamConfig) { c.PreserveHost = true })
-	f(configFor("http://UP", strip("/shop")), "//UP/login", "/shop/login")
+}
+
+// An upstream builds its URLs from its own address or from the Host header, to which some servers add their port, 8080.
+// The client has requested https://shop.example/shop/docs.
+func TestRedirectsToEachFormOfTheAddress(t *testing.T) {
+	t.Parallel()
+	f := func(config UpstreamConfig, location, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(config.PreserveHost, config.UpstreamHost, location), func(t *testing.T) {
+			t.Helper()
+			if got := rewriteHeader(t, config, newHTTPSExchange(t, "/shop/docs"), "Location: "+location); got != want {
+				t.Errorf("%s: got %s, want %s", location, got, want)
+			}
+		})
+	}
+
+	f(routeWithPrefix(), "//10.0.0.5:8080/login", "/shop/login")
+
+	named := routeWithPrefix(func(c *UpstreamConfig) { c.UpstreamHost = "app.internal" })
 	f(named, "http://app.internal/login", "/shop/login")
-	f(named, "http://app.internal:PORT/docs/", "/shop/docs/")
-	f(named, "http://UP/login", "/shop/login")
-	f(named, "http://app.internal:1/login", "http://app.internal:1/login")
-	f(preserved, "http://shop.example:PORT/docs/", "/shop/docs/")
-	f(preserved, "http://shop.example:PORT/login", "/login")
-	f(preserved, "http://UP/login", "/shop/login")
-	f(preserved, "http://shop.example:1/login", "http://shop.example:1/login")
-	if got := received(t, named, "/", "Set-Cookie: a=b; Domain=127.0.0.1", "Set-Cookie"); got != "a=b" {
-		t.Errorf("got the cookie %s", got)
+	f(named, "http://app.internal:8080/docs/", "/shop/docs/")
+	f(named, "http://10.0.0.5:8080/login", "/shop/login")
+	f(named, "http://app.internal:1/login", "http://app.internal:1/login") // another server
+
+	// On the public host, /login can be another application. Only the request's own path gets the prefix.
+	preserved := routeWithPrefix(func(c *UpstreamConfig) { c.PreserveHost = true })
+	f(preserved, "http://shop.example:8080/docs/", "/shop/docs/")
+	f(preserved, "http://shop.example:8080/login", "/login")
+	f(preserved, "http://10.0.0.5:8080/login", "/shop/login")
+	f(preserved, "http://shop.example:1/login", "http://shop.example:1/login") // another server
+}
+
+// A browser would reject a cookie for the address of the upstream.
+func TestCookieLosesTheAddressOfAnUpstreamThatHasAnotherHostHeader(t *testing.T) {
+	t.Parallel()
+	config := routeWithPrefix(func(c *UpstreamConfig) { c.UpstreamHost = "app.internal" })
+
+	got := rewriteHeader(t, config, newHTTPSExchange(t, "/"), "Set-Cookie: a=b; Domain=10.0.0.5")
+
+	if got != "a=b" {
+		t.Errorf("got the cookie %s, want a=b", got)
 	}
 }
 
-func TestRefreshHeader(t *testing.T) {
+func TestURLInRefreshIsRewrittenLikeARedirect(t *testing.T) {
 	t.Parallel()
 	f := func(refresh, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(refresh), func(t *testing.T) {
 			t.Helper()
-			got := received(t, configFor("http://UP", strip("/shop")), "/shop/a", "Refresh: "+refresh, "Refresh")
+			got := rewriteHeader(t, routeWithPrefix(), newHTTPSExchange(t, "/shop/a"), "Refresh: "+refresh)
 			if got != want {
 				t.Errorf("%s: got %s, want %s", refresh, got, want)
 			}
 		})
 	}
+
 	f("5", "5")
-	f("5; url=http://UP/b?c=d", "5; url=/shop/b?c=d")
-	f("0;URL='http://UP/b'", "0;URL='/shop/b'")
+	f("5; url=http://10.0.0.5:8080/b?c=d", "5; url=/shop/b?c=d")
+	f("0;URL='http://10.0.0.5:8080/b'", "0;URL='/shop/b'")
 	f("0; url=https://other.example/", "0; url=https://other.example/")
 }
 
-// With preserve_host, an upstream knows the public host, but not that the client used https.
+// With preserve_host, an upstream knows the public host, but not that the client used https. So its http URLs become
+// paths, which keep the client's scheme.
 func TestRedirectsWithPreserveHost(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
+	tests := []struct {
 		clientScheme string
 		location     string
 		want         string
+	}{
+		// This only adds a slash to the request, so it gets the prefix too.
+		{clientScheme: "https", location: "http://shop.example/a/", want: "/shop/a/"},
+		{clientScheme: "https", location: "http://shop.example:80/login", want: "/login"},
+		{clientScheme: "http", location: "http://shop.example/login", want: "/login"},
+		// The upstream requires https.
+		{clientScheme: "http", location: "https://shop.example/a", want: "https://shop.example/a"},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.clientScheme, tc.location), func(t *testing.T) {
-			t.Helper()
-			c := configFor("http://UP", strip("/shop"), func(c *UpstreamConfig) { c.PreserveHost = true })
-			got := received(t, c, "/shop/a", "Location: "+tc.location, "Location",
-				func(ex *Exchange) { ex.Client.Scheme = tc.clientScheme })
-			if got != tc.want {
-				t.Errorf("%s: %s: got %s, want %s", tc.clientScheme, tc.location, got, tc.want)
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.clientScheme, test.location), func(t *testing.T) {
+			config := routeWithPrefix(func(c *UpstreamConfig) { c.PreserveHost = true })
+			exchange := newExchange(t, get("/shop/a"))
+			exchange.Client.Scheme = test.clientScheme
+
+			if got := rewriteHeader(t, config, exchange, "Location: "+test.location); got != test.want {
+				t.Errorf("%s: got %s, want %s", test.location, got, test.want)
 			}
 		})
 	}
-
-	f(testCase{clientScheme: "https", location: "http://shop.example/a/", want: "/shop/a/"})
-	f(testCase{clientScheme: "https", location: "http://shop.example:80/login", want: "/login"})
-	f(testCase{clientScheme: "http", location: "http://shop.example/login", want: "/login"})
-	// The upstream requires https.
-	f(testCase{clientScheme: "http", location: "https://shop.example/a", want: "https://shop.example/a"})
 }
 
-func TestRedirectsBehindAnotherProxy(t *testing.T) {
+func TestRedirectGetsThePrefixesOfBothProxies(t *testing.T) {
 	t.Parallel()
-	c := configFor("http://UP", strip("/shop"))
-	got := received(t, c, "/shop/a", "Location: http://UP/b", "Location", func(ex *Exchange) {
-		ex.Host = "gateway:8080"
-		ex.Client.Host = "public.example"
-		ex.Client.Prefix = "/eu"
-	})
-	if got != "/eu/shop/b" {
-		t.Errorf("got %s, want /eu/shop/b", got)
+	// The client has requested public.example/eu/shop/a, and a proxy in front of the gateway has stripped /eu.
+	exchange := newHTTPSExchange(t, "/shop/a")
+	exchange.Host = "gateway:8080"
+	exchange.Client.Host = "public.example"
+	exchange.Client.Prefix = "/eu"
+
+	got := rewriteHeader(t, routeWithPrefix(), exchange, "Location: http://10.0.0.5:8080/b")
+
+	if want := "/eu/shop/b"; got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }
 
-// The route can rewrite the path to anything.
+// A route can rewrite the path to anything. The gateway takes the beginnings in which the two paths differ, and
+// replaces one with the other in a redirect.
 func TestRedirectsOfRewrittenPaths(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		publicPath string
-		path       string
-		location   string
+	tests := []struct {
+		publicPath string // that the client requests
+		rewritten  string // that the upstream gets
+		redirect   string // the path in the upstream's absolute URL
 		want       string
+	}{
+		{publicPath: "/users/7/orders", rewritten: "/v2/people/7/orders", redirect: "/v2/people/8", want: "/users/8"},
+		{publicPath: "/users/7", rewritten: "/me", redirect: "/me/photo", want: "/users/7/photo"},
+		{publicPath: "/users/7", rewritten: "/me", redirect: "/login", want: "/login"},
+		{publicPath: "/a/b", rewritten: "/b", redirect: "/c", want: "/a/c"},
+		// Without the dot, browsers would go to evil.example.
+		{publicPath: "//evil.example/b", rewritten: "/b", redirect: "/b/", want: "/.//evil.example/b/"},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.publicPath, tc.path, tc.location), func(t *testing.T) {
-			t.Helper()
-			got := received(t, configFor("http://UP"), tc.path, "Location: http://UP"+tc.location, "Location",
-				func(ex *Exchange) { ex.PublicPath = tc.publicPath })
-			if got != tc.want {
-				t.Errorf("%s as %s: %s: got %s, want %s", tc.publicPath, tc.path, tc.location, got, tc.want)
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.publicPath, test.rewritten, test.redirect), func(t *testing.T) {
+			const upstreamURL = "http://" + upstreamAddr
+			exchange := newHTTPSExchange(t, test.rewritten)
+			exchange.PublicPath = test.publicPath
+
+			got := rewriteHeader(t, configFor(upstreamURL), exchange, "Location: "+upstreamURL+test.redirect)
+
+			if got != test.want {
+				t.Errorf("%+v: got %s", test, got)
 			}
 		})
 	}
-
-	f(testCase{publicPath: "/users/7/orders", path: "/v2/people/7/orders", location: "/v2/people/8", want: "/users/8"})
-	f(testCase{publicPath: "/users/7", path: "/me", location: "/me/photo", want: "/users/7/photo"})
-	f(testCase{publicPath: "/users/7", path: "/me", location: "/login", want: "/login"})
-	f(testCase{publicPath: "/a/b", path: "/b", location: "/c", want: "/a/c"})
-	f(testCase{publicPath: "//evil.example/b", path: "/b", location: "/b/", want: "/.//evil.example/b/"})
 }
 
-// The client chooses the path. It must not lead to another host.
+// The client chooses the public path. If the gateway added the slash to that path, browsers would go to evil.example.
 func TestRedirectsToAPathStayOnTheHost(t *testing.T) {
 	t.Parallel()
-	got := received(t, configFor("http://UP"), "/b", "Location: /b/", "Location",
-		func(ex *Exchange) { ex.PublicPath = "//evil.example/b" })
-	if got != "/b/" {
-		t.Errorf("got %s", got)
+	exchange := newHTTPSExchange(t, "/b") // after the route has rewritten it
+	exchange.PublicPath = "//evil.example/b"
+
+	got := rewriteHeader(t, configFor("http://"+upstreamAddr), exchange, "Location: /b/")
+
+	if want := "/b/"; got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }
 
-// Clients send a cookie back only if its domain and path are those that they used.
-func TestCookiesOfUpstreams(t *testing.T) {
+// Clients send a cookie back only if its domain and path are those that they used. The upstream is 10.0.0.5, and the
+// client has requested /login below the prefix.
+func TestCookiesGetThePublicPathAndDomain(t *testing.T) {
 	t.Parallel()
+	const odd = `a={"b": "/c"} ;; PATH = / ; Path; sAmEsItE=Lax;Expires=Thu, 01 Jan 2099 00:00:00 GMT; x=é`
+	tests := []struct {
+		basePath    string // in the URL of the upstream
+		stripPrefix string
+		cookie      string
+		want        string
+	}{
+		// The prefix is added, unless it is already there.
+		{stripPrefix: "/shop", cookie: "a=b; Path=/admin; HttpOnly", want: "a=b; Path=/shop/admin; HttpOnly"},
+		{stripPrefix: "/shop", cookie: "a=b; Path=/shop/admin", want: "a=b; Path=/shop/admin"},
+		{stripPrefix: "/shop", cookie: "a=b; Path=/shop", want: "a=b; Path=/shop"},
 
-	type testCase struct {
-		config UpstreamConfig
-		path   string
-		cookie string
-		want   string
+		// Other applications may need a cookie for / too.
+		{stripPrefix: "/shop", cookie: "a=b; Path=/", want: "a=b; Path=/"},
+
+		// The base path is removed.
+		{basePath: "/app", cookie: "a=b; Path=/app", want: "a=b; Path=/"},
+		{
+			basePath:    "/app",
+			stripPrefix: "/shop",
+			cookie:      "JSESSIONID=1;path=/app;Secure",
+			want:        "JSESSIONID=1;path=/shop;Secure",
+		},
+
+		// The domain of the upstream is removed, and the public one stays.
+		{stripPrefix: "/shop", cookie: "a=b; Domain=10.0.0.5; Path=/", want: "a=b; Path=/"},
+		{stripPrefix: "/shop", cookie: "a=b; domain=.10.0.0.5", want: "a=b"},
+		{stripPrefix: "/shop", cookie: "a=b; Domain=shop.example", want: "a=b; Domain=shop.example"},
+
+		// Everything else stays byte for byte, even if another cookie of the response changes.
+		{stripPrefix: "/shop", cookie: odd, want: odd},
+		{
+			stripPrefix: "/shop",
+			cookie:      odd + "\r\nSet-Cookie: a=2; Path=/x\r\nSet-Cookie: a=3",
+			want:        odd + " | a=2; Path=/shop/x | a=3",
+		},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.path, tc.cookie), func(t *testing.T) {
-			t.Helper()
-			if got := received(t, tc.config, tc.path, "Set-Cookie: "+tc.cookie, "Set-Cookie"); got != tc.want {
-				t.Errorf("%s: %s: got %s, want %s", tc.path, tc.cookie, got, tc.want)
+	for _, test := range tests {
+		t.Run(testutil.CaseName(test.stripPrefix, test.cookie), func(t *testing.T) {
+			config := configFor("http://"+upstreamAddr+test.basePath, withStripPrefix(test.stripPrefix))
+			exchange := newHTTPSExchange(t, test.stripPrefix+"/login")
+
+			if got := rewriteHeader(t, config, exchange, "Set-Cookie: "+test.cookie); got != test.want {
+				t.Errorf("%s: got %s, want %s", test.cookie, got, test.want)
 			}
 		})
 	}
-
-	shop := configFor("http://UP", strip("/shop"))
-	f(testCase{
-		config: shop,
-		path:   "/shop/login",
-		cookie: "a=b; Path=/admin; HttpOnly",
-		want:   "a=b; Path=/shop/admin; HttpOnly",
-	})
-	f(testCase{config: shop, path: "/shop/login", cookie: "a=b; Path=/shop/admin", want: "a=b; Path=/shop/admin"})
-	// Other applications may need it too.
-	f(testCase{config: shop, path: "/shop/login", cookie: "a=b; Path=/", want: "a=b; Path=/"})
-	f(testCase{config: shop, path: "/shop/login", cookie: "a=b; Path=/shop", want: "a=b; Path=/shop"})
-	f(testCase{
-		config: configFor("http://UP/app", strip("/shop")),
-		path:   "/shop/login",
-		cookie: "JSESSIONID=1;path=/app;Secure",
-		want:   "JSESSIONID=1;path=/shop;Secure",
-	})
-	f(testCase{config: configFor("http://UP/app"), path: "/login", cookie: "a=b; Path=/app", want: "a=b; Path=/"})
-	f(testCase{config: shop, path: "/shop/login", cookie: "a=b; Domain=127.0.0.1; Path=/", want: "a=b; Path=/"})
-	f(testCase{config: shop, path: "/shop/login", cookie: "a=b; domain=.127.0.0.1", want: "a=b"})
-	f(testCase{config: shop, path: "/shop/login", cookie: "a=b; Domain=shop.example", want: "a=b; Domain=shop.example"})
-	const odd = `a={"b": "/c"} ;; PATH = / ; Path; sAmEsItE=Lax;Expires=Thu, 01 Jan 2099 00:00:00 GMT; x=é`
-	f(testCase{config: shop, path: "/shop/login", cookie: odd, want: odd})
-	f(testCase{
-		config: shop,
-		path:   "/shop/login",
-		cookie: odd + "\r\nSet-Cookie: a=2; Path=/x\r\nSet-Cookie: a=3",
-		want:   odd + " | a=2; Path=/shop/x | a=3",
-	})
 }
 
-// A link to such a path must not change who receives the cookie.
+// The public prefix is usually added to the Path of a cookie. An attacker's link could use that to add a Domain, and so
+// change who receives the cookie.
 func TestPathAddsNoAttributesToCookies(t *testing.T) {
 	t.Parallel()
 	const cookie = "a=b; Path=/app; SameSite=Lax"
-	got := received(t, configFor("http://UP"), "/login", "Set-Cookie: "+cookie, "Set-Cookie",
-		func(ex *Exchange) { ex.PublicPath = "/x;Domain=example.com/login" })
+	exchange := newHTTPSExchange(t, "/login") // after the route has rewritten it
+	exchange.PublicPath = "/x;Domain=example.com/login"
+
+	got := rewriteHeader(t, configFor("http://"+upstreamAddr), exchange, "Set-Cookie: "+cookie)
+
 	if got != cookie {
 		t.Errorf("got %s, want %s", got, cookie)
 	}
@@ -298,71 +351,78 @@ func TestPathAddsNoAttributesToCookies(t *testing.T) {
 
 // If the public host belongs to the domain of the upstream, clients accept its cookies, and send them to other
 // subdomains too.
-func TestDomainsThatClientsAccept(t *testing.T) {
+func TestCookieKeepsADomainThatCoversThePublicHost(t *testing.T) {
 	t.Parallel()
-	for _, host := range []string{"127.0.0.1:8080", "shop.127.0.0.1"} {
-		t.Run(host, func(t *testing.T) {
-			got := received(t, configFor("http://UP"), "/", "Set-Cookie: a=b; Domain=127.0.0.1", "Set-Cookie",
-				func(ex *Exchange) { ex.Client.Host = host })
-			if got != "a=b; Domain=127.0.0.1" {
-				t.Errorf("%s: got %s", host, got)
+	const cookie = "a=b; Domain=10.0.0.5"
+	for _, publicHost := range []string{"10.0.0.5:8443", "shop.10.0.0.5"} {
+		t.Run(publicHost, func(t *testing.T) {
+			exchange := newHTTPSExchange(t, "/")
+			exchange.Client.Host = publicHost
+
+			got := rewriteHeader(t, configFor("http://"+upstreamAddr), exchange, "Set-Cookie: "+cookie)
+
+			if got != cookie {
+				t.Errorf("got %s, want %s", got, cookie)
 			}
 		})
 	}
 }
 
-func TestRedirectsOverHTTP2(t *testing.T) {
+func TestRedirectsAndCookiesOfHTTP2UpstreamsGetThePrefix(t *testing.T) {
 	t.Parallel()
-	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, r *http.Request) {
+	url, _ := startH2CUpstream(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Location", "http://"+r.Host+"/login")
 		w.Header().Set("Set-Cookie", "a=b; Path=/x")
 		w.WriteHeader(http.StatusFound)
 		_ = http.NewResponseController(w).Flush() // so that the response is streamed
 	})
-	ex := newExchange(t, get("/shop/a"))
-	forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(url, strip("/shop"))), ex)
-	defer ex.Response.CloseBodyStream()
-	head := strings.ReplaceAll(ex.Response.Header.String(), "\r", "")
-	if field(head, "Location") != "/shop/login" || field(head, "Set-Cookie") != "a=b; Path=/shop/x" {
-		t.Errorf("got %q", head)
+	exchange := newExchange(t, get("/shop/a"))
+
+	forward(t, newTestRoute(t, url, withStripPrefix("/shop")), exchange)
+	defer exchange.Response.CloseBodyStream()
+
+	head := exchange.Response.Header.String()
+	if got, want := headerValue(head, "Location"), "/shop/login"; got != want {
+		t.Errorf("got the location %q, want %q", got, want)
+	}
+	if got, want := headerValue(head, "Set-Cookie"), "a=b; Path=/shop/x"; got != want {
+		t.Errorf("got the cookie %q, want %q", got, want)
 	}
 }
 
-func TestForwardedPrefix(t *testing.T) {
+// An application needs X-Forwarded-Prefix to build its links. The value that a client sends is never passed on.
+func TestForwardedPrefixNamesWhatWasStripped(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
-		stripPrefix string
-		basePath    string
-		publicPath  string
-		path        string
-		trusted     bool
-		want        string
+	tests := []struct {
+		name          string
+		stripPrefix   string
+		basePath      string // in the URL of the upstream
+		trustedPrefix string // that a trusted proxy in front of the gateway has stripped
+		path          string
+		publicPath    string // if the route has rewritten the path
+		want          string
+	}{
+		{name: "nothing is stripped", path: "/a", want: ""},
+		{name: "by the route", stripPrefix: "/api", path: "/api/a", want: "/api"},
+		{name: "no slash and no base path", stripPrefix: "/api/", basePath: "/v1", path: "/api", want: "/api"},
+		{name: "by another proxy", trustedPrefix: "/eu/de", path: "/a", want: "/eu/de"},
+		{name: "by both", stripPrefix: "/api", trustedPrefix: "/eu/de", path: "/api/a", want: "/eu/de/api"},
+		{name: "a path without the prefix", stripPrefix: "/api", path: "/other", want: ""},
+		{name: "a rewrite is no prefix", path: "/v2/a", publicPath: "/api/a", want: ""},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.stripPrefix, tc.basePath, tc.publicPath, tc.path, tc.trusted), func(t *testing.T) {
-			t.Helper()
-			up := startTestServer(t, always(ok))
-			ex := newExchange(t, get(tc.path, "X-Forwarded-Prefix: /ignored"))
-			ex.PublicPath = tc.publicPath
-			if tc.trusted {
-				ex.Client.Prefix = "/eu/de"
-			}
-			config := configFor(up.url+tc.basePath, strip(tc.stripPrefix))
-			forward(t, newTestProxy(t, pool.Options{}).Forwarder("", config), ex)
-			if got := field(up.last(t), "X-Forwarded-Prefix"); got != tc.want {
-				t.Errorf("strip_prefix %q, %s, trusted %v: got %q, want %q",
-					tc.stripPrefix, tc.path, tc.trusted, got, tc.want)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			upstream := startUpstream(t, always(okResponse))
+			route := newTestRoute(t, upstream.url+test.basePath, withStripPrefix(test.stripPrefix))
+			exchange := newExchange(t, get(test.path, "X-Forwarded-Prefix: /ignored"))
+			exchange.PublicPath = test.publicPath
+			exchange.Client.Prefix = test.trustedPrefix
+
+			forward(t, route, exchange)
+
+			if got := headerValue(upstream.lastRequest(t), "X-Forwarded-Prefix"); got != test.want {
+				t.Errorf("got %q, want %q", got, test.want)
 			}
 		})
 	}
-
-	f(testCase{path: "/a", want: ""})
-	f(testCase{path: "/a", trusted: true, want: "/eu/de"})
-	f(testCase{stripPrefix: "/api", path: "/api/a", want: "/api"})
-	f(testCase{stripPrefix: "/api/", basePath: "/v1", path: "/api", want: "/api"})
-	f(testCase{stripPrefix: "/api", path: "/api/a", trusted: true, want: "/eu/de/api"})
-	f(testCase{stripPrefix: "/api", path: "/other", want: ""})
-	f(testCase{publicPath: "/api/a", path: "/v2/a", want: ""}) // rewrite: "/v2/*"
 }

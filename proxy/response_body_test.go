@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -17,42 +16,51 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// Some responses never end. Without their client, they are not read forever.
+// To meter its cost, a response can be read to its end after the client has left. Some responses never end, so the
+// gateway must give up.
 func TestReadToEndIsLimited(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		aborted := make(chan struct{})
-		conn, upstream := net.Pipe()
+		// The upstream sends an event every millisecond, until the gateway closes the connection.
+		gatewayEnd, upstreamEnd := net.Pipe()
+		closed := make(chan struct{})
 		go func() {
-			defer close(aborted)
-			_, _ = readHead(bufio.NewReader(upstream))
-			_, err := io.WriteString(upstream, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+			defer close(closed)
+			_, _ = readRequest(bufio.NewReader(upstreamEnd))
+			_, err := io.WriteString(upstreamEnd, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
 			for err == nil {
 				time.Sleep(time.Millisecond)
-				_, err = io.WriteString(upstream, "5\r\nevent\r\n")
+				_, err = io.WriteString(upstreamEnd, "5\r\nevent\r\n")
 			}
 		}()
-		b := newProxy(pool.Options{Dial: func(context.Context, string, string) (net.Conn, error) { return conn, nil }})
-		defer end(b)
-		u := b.Forwarder("", configFor("http://192.0.2.1", func(c *UpstreamConfig) { c.IdleTimeoutMS = 100 }))
-		ex := newExchange(t, request("GET", "/"))
-		received := 0
-		ex.OnBody = func(part []byte) { received += len(part) }
-		forward(t, u, ex)
-		ex.ReadToEnd()
-		if err := ex.Response.CloseBodyStream(); err != nil {
+		dial := func(context.Context, string, string) (net.Conn, error) { return gatewayEnd, nil }
+		proxy := newProxy(pool.Options{Dial: dial})
+		defer closeAndWait(proxy)
+		route := newRoute(proxy, "http://192.0.2.1", withBodyIdleTimeout(100*time.Millisecond))
+
+		metered := 0
+		exchange := newExchange(t, get("/"))
+		exchange.OnBody = func(part []byte) { metered += len(part) }
+		forward(t, route, exchange)
+
+		// The client leaves without reading anything.
+		exchange.ReadToEnd()
+		if err := exchange.Response.CloseBodyStream(); err != nil {
 			t.Error(err)
 		}
-		<-aborted
-		if received == 0 {
+
+		<-closed // the test hangs here if the gateway reads forever
+		if metered == 0 {
 			t.Error("nothing was read without the client")
 		}
 	})
 }
 
-// An ordinary event stream costs the upstream nothing while it is open. A language model's stream does.
+// An ordinary event stream costs the upstream nothing while it is open. A language model's stream does, and the gateway
+// knows it because a rate limit meters its body.
 func TestEventStreamsWithCostCountAsConnections(t *testing.T) {
 	t.Parallel()
 	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -61,30 +69,43 @@ func TestEventStreamsWithCostCountAsConnections(t *testing.T) {
 		<-r.Context().Done()
 	}))
 	defer upstream.Close()
-	for _, onBody := range []func([]byte){nil, func([]byte) {}} {
-		t.Run(fmt.Sprint("with cost ", onBody != nil), func(t *testing.T) {
-			b := newTestProxy(t, pool.Options{})
-			u := b.Forwarder("", configFor(upstream.URL, func(c *UpstreamConfig) {
-				c.Connections = &pool.ConnectionsConfig{Max: 1, IdleTimeoutMS: 30_000}
-			}))
-			b.Retain([]*Forwarder{u})
-			first := newExchange(t, request("GET", "/"))
-			second := newExchange(t, request("GET", "/"))
-			first.OnBody = onBody
-			forward(t, u, first)
-			_, err := u.Forward(t.Context(), second)
-			if isRejected := err != nil; isRejected != (onBody != nil) {
-				t.Errorf("with a cost %t: got %v for the next request", onBody != nil, err)
+
+	tests := []struct {
+		name    string
+		meter   func([]byte) // of the open stream
+		wantErr error        // for the next request
+	}{
+		{name: "an ordinary stream leaves the only connection free"},
+		{name: "a metered stream holds it", meter: func([]byte) {}, wantErr: ErrNoBackend},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			proxy := newTestProxy(t, pool.Options{})
+			route := newRoute(proxy, upstream.URL, withConnections(oneConnection))
+			activate(proxy, route)
+			stream := newExchange(t, get("/"))
+			stream.OnBody = test.meter
+			forward(t, route, stream)
+			defer stream.Response.CloseBodyStream()
+
+			next := newExchange(t, get("/"))
+			_, err := route.Forward(t.Context(), next)
+			defer next.Response.CloseBodyStream()
+
+			if !errors.Is(err, test.wantErr) {
+				t.Errorf("the next request got %v, want %v", err, test.wantErr)
 			}
-			_ = first.Response.CloseBodyStream()
-			_ = second.Response.CloseBodyStream()
 		})
 	}
 }
 
+// oneConnection allows one request at a time, and lets no other request wait.
+var oneConnection = pool.ConnectionsConfig{Max: 1, IdleTimeoutMS: 30_000}
+
 // If the connection were returned to the pool twice, two clients could share it.
-func TestClosingAResponseTwice(t *testing.T) {
+func TestClosingAResponseTwicePoolsItsConnectionOnce(t *testing.T) {
 	t.Parallel()
+	// The first line of a body is the gateway's address and port, which identify the connection. /open does not end.
 	released := make(chan struct{})
 	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, r.RemoteAddr+"\n")
@@ -96,62 +117,62 @@ func TestClosingAResponseTwice(t *testing.T) {
 	}))
 	defer upstream.Close()
 	defer close(released)
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(upstream.URL))
-	read := func(ex *Exchange) string {
+	route := newTestRoute(t, upstream.URL)
+	startResponse := func(path string) (connection string, body io.ReadCloser) {
 		t.Helper()
-		forward(t, u, ex)
-		address, err := bufio.NewReader(ex.Response.BodyStream()).ReadString('\n')
-		if err != nil {
-			t.Fatal(err)
-		}
-		return address
+		exchange := newExchange(t, get(path))
+		forward(t, route, exchange)
+		body = exchange.Response.BodyStream().(io.ReadCloser)
+		return testutil.Must(bufio.NewReader(body).ReadString('\n')), body
 	}
-	first := newExchange(t, request("GET", "/"))
-	address := read(first)
-	body := first.Response.BodyStream().(io.ReadCloser)
-	if _, err := io.Copy(io.Discard, body); err != nil {
-		t.Fatal(err)
-	}
+
+	first, body := startResponse("/")
+	testutil.Must(io.Copy(io.Discard, body))
 	for range 2 {
 		if err := body.Close(); err != nil {
 			t.Error(err)
 		}
 	}
-	second := newExchange(t, request("GET", "/open"))
-	third := newExchange(t, request("GET", "/open"))
-	if a, b := read(second), read(third); a != address || b == address {
-		t.Errorf("the next two requests used the connections %q and %q, want %q and another one", a, b, address)
+
+	// Of two responses that are open at the same time, only one may get that connection.
+	second, secondBody := startResponse("/open")
+	defer secondBody.Close()
+	third, thirdBody := startResponse("/open")
+	defer thirdBody.Close()
+	if second != first || third == first {
+		t.Errorf("the next two requests used the connections %q and %q, want %q and another one", second, third, first)
 	}
-	_ = second.Response.CloseBodyStream()
-	_ = third.Response.CloseBodyStream()
 }
 
 // If an HTTP/2 stream were released twice, the second call would block, or allow more requests than connections.max.
-func TestClosingAnHTTP2ResponseTwice(t *testing.T) {
+func TestClosingAnHTTP2ResponseTwiceReleasesOnePermit(t *testing.T) {
 	t.Parallel()
-	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, r *http.Request) {
+	url, _ := startH2CUpstream(t, func(w http.ResponseWriter, r *http.Request) {
 		_, _ = w.Write(make([]byte, 2*transport.MaxBufferedBody)) // so that the response is streamed
 		if r.URL.Path == "/open" {
 			<-r.Context().Done()
 		}
 	})
-	b := newTestProxy(t, pool.Options{})
-	u := b.Forwarder("", configFor(url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1, IdleTimeoutMS: 30_000} }))
-	b.Retain([]*Forwarder{u})
-	first := newExchange(t, request("GET", "/"))
-	second := newExchange(t, request("GET", "/open"))
-	forward(t, u, first)
+	proxy := newTestProxy(t, pool.Options{})
+	route := newRoute(proxy, url, withConnections(oneConnection))
+	activate(proxy, route)
+
+	first := newExchange(t, get("/"))
+	forward(t, route, first)
 	body := first.Response.BodyStream().(io.ReadCloser)
 	for range 2 {
 		if err := body.Close(); err != nil {
 			t.Error(err)
 		}
 	}
-	forward(t, u, second)
-	if _, err := u.Forward(t.Context(), newExchange(t, request("GET", "/"))); !errors.Is(err, ErrNoBackend) {
+
+	// There is room for one request again, but not for two.
+	open := newExchange(t, get("/open"))
+	forward(t, route, open)
+	defer open.Response.CloseBodyStream()
+	if _, err := tryGet(t, route, "/"); !errors.Is(err, ErrNoBackend) {
 		t.Errorf("got %v for a second request at the same time, want %v", err, ErrNoBackend)
 	}
-	_ = second.Response.CloseBodyStream()
 }
 
 // bufferingClient is a client connection as fasthttp passes it for a body of known length. Write only buffers.
@@ -160,21 +181,26 @@ type bufferingClient struct{ sent, buffered bytes.Buffer }
 func (c *bufferingClient) Write(p []byte) (int, error)         { return c.buffered.Write(p) }
 func (c *bufferingClient) ReadFrom(r io.Reader) (int64, error) { return c.sent.ReadFrom(r) }
 
-// Over HTTP/2, the stream can end long after its last byte. Until then, the request still has its permit.
+// Over HTTP/2, the stream can end long after its last byte. Until then, the request still has its permit. So the last
+// byte is held back, or the client could send its next request while it still counts. All other bytes go out at once.
 func TestOnlyLastByteWaitsForEndOfHTTP2Stream(t *testing.T) {
 	t.Parallel()
 	const size = 2 * transport.MaxBufferedBody
-	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, _ *http.Request) {
+	url, _ := startH2CUpstream(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", strconv.Itoa(size))
 		_, _ = w.Write(make([]byte, size))
 	})
-	ex := newExchange(t, get("/"))
-	forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(url)), ex)
-	defer ex.Response.CloseBodyStream()
+	exchange := newExchange(t, get("/"))
+	forward(t, newTestRoute(t, url), exchange)
+	defer exchange.Response.CloseBodyStream()
+
 	var client bufferingClient
-	n, err := ex.Response.BodyStream().(io.WriterTo).WriteTo(&client)
-	if n != size || err != nil || client.sent.Len() != size-1 || client.buffered.Len() != 1 {
-		t.Errorf("got %d and %v; %d bytes were sent at once, and %d waited, want only the last one",
-			n, err, client.sent.Len(), client.buffered.Len())
+	n, err := exchange.Response.BodyStream().(io.WriterTo).WriteTo(&client)
+
+	if n != size || err != nil {
+		t.Errorf("got %d bytes and %v, want %d", n, err, size)
+	}
+	if sent, buffered := client.sent.Len(), client.buffered.Len(); sent != size-1 || buffered != 1 {
+		t.Errorf("%d bytes were sent at once and %d waited, want %d and 1", sent, buffered, size-1)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
@@ -24,20 +25,29 @@ type containerDNS struct {
 	isDown    bool
 }
 
-func (d *containerDNS) set(container string, isDown bool) {
+// runContainer gives containerAddr to the container with this name, and ends an outage of the name server.
+func (d *containerDNS) runContainer(name string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-
-	d.container = container
-	d.isDown = isDown
+	d.container = name
+	d.isDown = false
 }
 
+// goDown makes all lookups fail, although the container keeps running.
+func (d *containerDNS) goDown() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.isDown = true
+}
+
+// running returns the name of the container. ok is false while the name server is down.
 func (d *containerDNS) running() (container string, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.container, !d.isDown
 }
 
+// resolve looks up the address of a name.
 func (d *containerDNS) resolve(ctx context.Context, host string) ([]netip.Addr, error) {
 	if container, ok := d.running(); !ok || host != container {
 		return nil, d.fail(ctx)
@@ -45,6 +55,7 @@ func (d *containerDNS) resolve(ctx context.Context, host string) ([]netip.Addr, 
 	return []netip.Addr{netip.MustParseAddrPort(containerAddr).Addr()}, nil
 }
 
+// reverse looks up the name of containerAddr.
 func (d *containerDNS) reverse(ctx context.Context, _ string) ([]string, error) {
 	container, ok := d.running()
 	if !ok {
@@ -56,10 +67,9 @@ func (d *containerDNS) reverse(ctx context.Context, _ string) ([]string, error) 
 const containerAddr = "172.18.0.2:80"
 
 // Old addresses are kept, so that an outage of DNS loses nothing, but must not lead to the service that gets them next.
-// The lookup fails with the same error in both cases, so one test has both.
+// The lookup fails with the same error in both cases. Only a reverse lookup tells them apart.
 func TestOldAddressServesOnlyItsOwnService(t *testing.T) {
 	t.Parallel()
-
 	for name, fail := range map[string]func(context.Context) error{
 		"SERVFAIL": func(context.Context) error { return &net.DNSError{Err: "server misbehaving"} },
 		"timeout": func(ctx context.Context) error {
@@ -71,80 +81,91 @@ func TestOldAddressServesOnlyItsOwnService(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				names := &containerDNS{fail: fail, container: "web"}
 				network := newFakeNetwork(containerAddr, backendB)
-				p := newProxy(pool.Options{Resolve: names.resolve, Reverse: names.reverse, Dial: network.dial})
-				defer end(p)
-				route := p.Forwarder("", configFor("http://web"))
-				withBackup := p.Forwarder("", configFor("",
-					several(WeightedURL{URL: "http://web"}, WeightedURL{URL: "http://" + backendB, Backup: true})))
-
-				// expect sends a request each second. want is the backend that answers, or "" for ErrNoBackend.
-				expect := func(when string, route *Forwarder, seconds int, want string) {
-					t.Helper()
-					for range seconds {
-						got, err := route.Forward(t.Context(), newExchange(t, get("/")))
-						if got.Upstream != want || (err != nil && (want != "" || !errors.Is(err, ErrNoBackend))) {
-							t.Fatalf("%s: got %q and %v, want %q", when, got.Upstream, err, want)
-						}
-						time.Sleep(time.Second)
-					}
-				}
-				expectUnresolved := func(when string, want bool) {
-					t.Helper()
+				proxy := newProxy(pool.Options{Resolve: names.resolve, Reverse: names.reverse, Dial: network.dial})
+				defer closeAndWait(proxy)
+				route := newRoute(proxy, "http://web")
+				routeWithBackup := addRoute(proxy, configWithBackup("http://web"))
+				hasUnresolvedName := func() bool {
 					isUnresolved := func(s pool.BackendStatus) bool { return s.Health == pool.Unresolved }
-					if slices.ContainsFunc(p.Statuses(), isUnresolved) != want {
-						t.Errorf("%s: got %+v, want an unresolved name: %t", when, p.Statuses(), want)
-					}
+					return slices.ContainsFunc(proxy.Statuses(), isUnresolved)
 				}
-				expect("at the start", route, 3, containerAddr)
+				checkServedFor(t, route, 3*time.Second, containerAddr)
 
-				names.set("web", true)
-				expect("while DNS is down", route, 30, containerAddr)
-				network.set(containerAddr, 0)
-				if _, err := route.Forward(t.Context(), newExchange(t, get("/"))); err == nil {
+				// While DNS is down, the old address stays in use, even across a restart of its container.
+				names.goDown()
+				checkServedFor(t, route, 30*time.Second, containerAddr)
+				network.setStatus(containerAddr, refusesConnections)
+				if _, err := tryGet(t, route, "/"); err == nil {
 					t.Fatal("the upstream has not stopped")
 				}
-				network.set(containerAddr, 200)
-				expect("after a restart while DNS is down", route, 30, containerAddr)
-				expectUnresolved("while DNS is down", true)
+				network.setStatus(containerAddr, 200)
+				checkServedFor(t, route, 30*time.Second, containerAddr)
+				if !hasUnresolvedName() {
+					t.Error("the status does not show the outage of DNS")
+				}
 
-				names.set("web", false)
-				expect("after the outage", route, 30, containerAddr)
-				expectUnresolved("after the outage", false)
+				names.runContainer("web")
+				checkServedFor(t, route, 30*time.Second, containerAddr)
+				if hasUnresolvedName() {
+					t.Error("the status still shows the outage of DNS")
+				}
 
-				// No request fails between the two owners.
-				names.set("billing", false)
-				time.Sleep(7 * time.Second)
-				expectUnresolved("with a new owner", true)
-				expect("with a new owner", route, 60, "")
-				expect("with a new owner and a backup", withBackup, 5, backendB)
+				// Another service gets the address, and no failed request gives a hint. The next lookup must notice.
+				names.runContainer("billing")
+				time.Sleep(dns.RefreshInterval + 2*time.Second)
+				if !hasUnresolvedName() {
+					t.Error("the status does not show that web is gone")
+				}
+				for range 60 {
+					if got, err := tryGet(t, route, "/"); got.Upstream != "" || !errors.Is(err, ErrNoBackend) {
+						t.Fatalf("got %q and %v, want no backend", got.Upstream, err)
+					}
+					time.Sleep(time.Second)
+				}
+				checkServedFor(t, routeWithBackup, 5*time.Second, backendB)
 
-				names.set("web", false)
+				// The service is back. A lookup that hangs takes 20 s, and the next one follows within 5 s.
+				names.runContainer("web")
 				time.Sleep(25 * time.Second)
-				expect("when the service is back", withBackup, 5, containerAddr)
-				expectUnresolved("when the service is back", false)
+				checkServedFor(t, routeWithBackup, 5*time.Second, containerAddr)
+				if hasUnresolvedName() {
+					t.Error("the status does not show that web is back")
+				}
 			})
 		})
 	}
 }
 
-// Kubernetes answers "no such host" for a headless Service without a ready pod. A single answer may be a mistake.
+// checkServedFor sends one request a second for some time. Each must get a response from the backend want.
+func checkServedFor(t *testing.T, route *Forwarder, duration time.Duration, want string) {
+	t.Helper()
+	for range duration / time.Second {
+		if got := mustGet(t, route, "/").Upstream; got != want {
+			t.Fatalf("a request went to %s, want %s", got, want)
+		}
+		time.Sleep(time.Second)
+	}
+}
+
+// Kubernetes answers "no such host" for a headless Service without a ready pod. A single answer may be a mistake, so it
+// takes two.
 func TestBackupTakesOverWhenTheNameIsGone(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		n := &names{}
-		n.set(nil, "192.0.2.1")
-		p := newProxy(pool.Options{Resolve: n.resolve, Dial: newFakeNetwork(backendA, backendB).dial})
-		defer end(p)
-		route := p.Forwarder("", configFor("",
-			several(WeightedURL{URL: "http://web"}, WeightedURL{URL: "http://" + backendB, Backup: true})))
-		time.Sleep(time.Second)
+		const primary, backup = backendA, backendB
+		resolver := newFakeDNS("192.0.2.1")
+		proxy := newProxy(pool.Options{Resolve: resolver.resolve, Dial: newFakeNetwork(primary, backup).dial})
+		defer closeAndWait(proxy)
+		route := addRoute(proxy, configWithBackup("http://web"))
+		time.Sleep(time.Second) // so that the requests come between the lookups
 
-		n.set(&net.DNSError{Err: "no such host", IsNotFound: true})
-		for answers, want := range []string{backendA, backendA, backendB} {
-			if got := forward(t, route, newExchange(t, get("/"))).Upstream; got != want {
+		resolver.failWith(&net.DNSError{Err: "no such host", IsNotFound: true})
+
+		for answers, want := range []string{0: primary, 1: primary, 2: backup} {
+			if got := mustGet(t, route, "/").Upstream; got != want {
 				t.Errorf("after %d such answers, the request went to %s, want %s", answers, got, want)
 			}
-			time.Sleep(5 * time.Second)
+			time.Sleep(dns.RefreshInterval)
 		}
 	})
 }

@@ -3,11 +3,10 @@
 package proxy
 
 import (
-	"bufio"
 	"context"
 	"crypto/tls"
+	"io"
 	"net"
-	"path/filepath"
 	"sync"
 	"syscall"
 	"testing"
@@ -16,59 +15,64 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// startSurplusUpstream starts an upstream that sends one response on its first connection. When the test
-// calls say, it sends surplus bytes, which belong to no request. Other connections behave normally. say
-// returns when the gateway has received the bytes. The gateway must connect with dial.
-func startSurplusUpstream(t *testing.T, l net.Listener, answer, surplus string) (
-	say func(), dial func(ctx context.Context, network, addr string) (net.Conn, error),
-) {
+// surplusUpstream is an upstream that can send bytes on its first connection while that is idle.
+type surplusUpstream struct {
+	// The two ends of the first connection.
+	gatewayEnd  chan *net.TCPConn
+	upstreamEnd chan net.Conn
+}
+
+// startSurplusUpstream responds with firstResponse on its first connection, and with okResponse on all others. The
+// gateway must connect with its dial.
+func startSurplusUpstream(t *testing.T, listener net.Listener, firstResponse string) *surplusUpstream {
 	t.Helper()
-	dialed := make(chan *net.TCPConn, 1)
-	dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
-		c, err := new(net.Dialer).DialContext(ctx, network, addr)
-		if err != nil {
-			return nil, err
-		}
-		select {
-		case dialed <- c.(*net.TCPConn):
-		default: // only the first connection
-		}
-		return c, nil
-	}
-	first := make(chan net.Conn, 1)
-	var all sync.WaitGroup
-	all.Go(func() {
-		for next := answer; ; next = ok {
-			c, err := l.Accept()
+	upstream := &surplusUpstream{gatewayEnd: make(chan *net.TCPConn, 1), upstreamEnd: make(chan net.Conn, 1)}
+
+	var running sync.WaitGroup
+	running.Go(func() {
+		for response := firstResponse; ; response = okResponse {
+			conn, err := listener.Accept()
 			if err != nil {
 				return
 			}
 			select {
-			case first <- c:
+			case upstream.upstreamEnd <- conn:
 			default:
 			}
-			all.Go(func() {
-				defer c.Close()
-				for r := bufio.NewReader(c); ; {
-					if _, err := readHead(r); err != nil {
-						return
-					}
-					_, _ = c.Write([]byte(next))
-				}
-			})
+			running.Go(func() { newMemoryUpstream(always(response)).serve(conn) })
 		}
 	})
-	t.Cleanup(all.Wait)
-	t.Cleanup(func() { _ = l.Close() })
-	return func() {
-		if _, err := (<-first).Write([]byte(surplus)); err != nil {
-			t.Error(err)
-		}
-		c := <-dialed
-		testutil.Eventually(t, "the bytes have arrived", func() bool { return hasUnreadBytes(c) })
-	}, dial
+
+	t.Cleanup(running.Wait)
+	t.Cleanup(func() { _ = listener.Close() })
+	return upstream
 }
 
+// dial opens a TCP connection, and remembers the first one.
+func (u *surplusUpstream) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+	if err != nil {
+		return nil, err
+	}
+	select {
+	case u.gatewayEnd <- conn.(*net.TCPConn):
+	default:
+	}
+	return conn, nil
+}
+
+// sendSurplus sends bytes on the first connection, and returns when they are in the gateway's socket.
+func (u *surplusUpstream) sendSurplus(t *testing.T, surplus string) {
+	t.Helper()
+	if _, err := io.WriteString(<-u.upstreamEnd, surplus); err != nil {
+		t.Error(err)
+	}
+
+	gatewayEnd := <-u.gatewayEnd
+	testutil.Eventually(t, "the bytes have arrived", func() bool { return hasUnreadBytes(gatewayEnd) })
+}
+
+// hasUnreadBytes peeks into the receive buffer of a socket, without taking anything from it.
 func hasUnreadBytes(c *net.TCPConn) bool {
 	raw, err := c.SyscallConn()
 	if err != nil {
@@ -81,57 +85,45 @@ func hasUnreadBytes(c *net.TCPConn) bool {
 	return err == nil && n > 0
 }
 
-// Bytes that an upstream sends on an idle connection are not a response to the next request. Examples are a
-// late body after HEAD, or the 408 that some servers send before they close a connection.
+// Bytes that an upstream sends on an idle connection are not a response to the next request. Examples are a late body,
+// or the 408 that some servers send before they close a connection.
 func TestBytesOnIdleConnectionAreNotTheNextResponse(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	certFile, keyFile := testutil.WriteCertificate(t, dir, "server")
-	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	type testCase struct {
-		secure  bool
-		method  string
-		answer  string
-		surplus string
-	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.method, tc.answer, tc.surplus, tc.secure), func(t *testing.T) {
-			t.Helper()
-			l, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				t.Fatal(err)
-			}
-			config := configFor("http://" + l.Addr().String())
-			if tc.secure {
-				config = configFor("https://" + l.Addr().String())
-				config.TLS.CAFile = filepath.Join(dir, "server.crt")
-				l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{pair}})
-			}
-			say, dial := startSurplusUpstream(t, l, tc.answer, tc.surplus)
-			b := newProxy(pool.Options{Dial: dial})
-			t.Cleanup(b.Close) // runs first, so that the connections of the upstream end
-			u := b.Forwarder("", config)
-			forward(t, u, newExchange(t, request(tc.method, "/first")))
-			say()
-			ex := newExchange(t, get("/second"))
-			res := forward(t, u, ex)
-			if string(ex.Response.Body()) != "ok" || res.Tries != 1 {
-				t.Errorf("%s, TLS %v: got %d in %d tries: %q",
-					tc.method, tc.secure, ex.Response.StatusCode(), res.Tries, &ex.Response.Header)
-			}
-		})
-	}
+	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "server")
+	serverTLS := &tls.Config{Certificates: []tls.Certificate{testutil.Must(tls.LoadX509KeyPair(certFile, keyFile))}}
 
 	const forged = "HTTP/1.1 200 OK\r\nX-Forged: yes\r\nContent-Length: 0\r\n\r\n"
-	const bye = "HTTP/1.1 408 Request Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
-	for _, secure := range []bool{false, true} {
-		f(testCase{secure: secure, method: "GET", answer: ok, surplus: forged})
-		f(testCase{secure: secure, method: "GET", answer: "HTTP/1.1 304 Not Modified\r\n\r\n", surplus: forged})
-		f(testCase{secure: secure, method: "GET", answer: ok, surplus: bye})
+	const goodbye = "HTTP/1.1 408 Request Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+	tests := []struct {
+		name          string
+		firstResponse string
+		surplus       string
+	}{
+		{name: "a forged response after a 200", firstResponse: okResponse, surplus: forged},
+		{name: "a forged response after a 304", firstResponse: "HTTP/1.1 304 Not Modified\r\n\r\n", surplus: forged},
+		{name: "a 408", firstResponse: okResponse, surplus: goodbye},
+	}
+	for _, scheme := range []string{"http", "https"} {
+		for _, test := range tests {
+			t.Run(test.name+" over "+scheme, func(t *testing.T) {
+				listener := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
+				config := configFor(scheme + "://" + listener.Addr().String())
+				if scheme == "https" {
+					config.TLS.CAFile = certFile
+					listener = tls.NewListener(listener, serverTLS)
+				}
+				upstream := startSurplusUpstream(t, listener, test.firstResponse)
+				route := addRoute(newTestProxy(t, pool.Options{Dial: upstream.dial}), config)
+				mustGet(t, route, "/first")
+
+				upstream.sendSurplus(t, test.surplus)
+				second := newExchange(t, get("/second"))
+				result := forward(t, route, second)
+
+				if string(second.Response.Body()) != "ok" || result.Tries != 1 {
+					t.Errorf("got %q in %d tries, want the body ok in one", second.Response, result.Tries)
+				}
+			})
+		}
 	}
 }

@@ -12,8 +12,6 @@ import (
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/trace"
 	"go.opentelemetry.io/otel/trace/noop"
-
-	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // tracer records its spans.
@@ -23,6 +21,7 @@ type tracer struct {
 	spans []*span
 }
 
+// span records what the gateway does with it.
 type span struct {
 	noop.Span
 	name  string
@@ -38,15 +37,17 @@ func (s *span) SetAttributes(kv ...attribute.KeyValue) { s.attrs = append(s.attr
 func (s *span) SetStatus(code codes.Code, _ string)    { s.code = code }
 func (s *span) End(...trace.SpanEndOption)             { s.ended++ }
 
+// Start records a span. The n-th span has the IDs of spanContext(n).
 func (t *tracer) Start(ctx context.Context, name string, opts ...trace.SpanStartOption) (context.Context, trace.Span) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	c := trace.NewSpanStartConfig(opts...)
-	s := &span{name: name, attrs: c.Attributes(), ids: identifiers(byte(len(t.spans) + 1))}
+	s := &span{name: name, attrs: c.Attributes(), ids: spanContext(byte(len(t.spans) + 1))}
 	t.spans = append(t.spans, s)
 	return trace.ContextWithSpan(ctx, s), s
 }
 
+// String returns the name and status of the span, and its attributes about the request, the response and the error.
 func (s *span) String() string {
 	out := []string{s.name, s.code.String()}
 	for _, kv := range s.attrs {
@@ -59,78 +60,80 @@ func (s *span) String() string {
 
 func TestEachAttemptHasASpan(t *testing.T) {
 	t.Parallel()
-	tr := &tracer{}
-	up := startTestServer(t, func(n int, _ string) string { return []string{"", status(503), ok}[n-1] })
-	p := newTestProxy(t, pool.Options{})
-	u := p.Forwarder("", configFor(up.url, attempts(2)))
-	ctx := trace.ContextWithSpan(t.Context(), &span{})
-	ex := newExchange(t, get("/", "Traceparent: 00-old"))
-	ex.Tracer = tr
-	if _, err := u.Forward(ctx, ex); err != nil {
+	upstream := startUpstream(t, inOrder(hangUp, statusResponse(503), okResponse))
+	route := newTestRoute(t, upstream.url, withRetries(2))
+	recorder := &tracer{}
+	exchange := newExchange(t, get("/", "Traceparent: 00-old"))
+	exchange.Tracer = recorder
+	withParent := trace.ContextWithSpan(t.Context(), &span{})
+
+	if _, err := route.Forward(withParent, exchange); err != nil {
 		t.Fatal(err)
 	}
+
 	want := []string{
 		"GET Error http.request.method=GET error.type=reset",
 		"GET Error http.request.method=GET http.request.resend_count=1 http.response.status_code=503 error.type=503",
 		"GET Unset http.request.method=GET http.request.resend_count=2 http.response.status_code=200",
 	}
-	if len(tr.spans) != len(want) {
-		t.Fatalf("%d spans, want %d", len(tr.spans), len(want))
+	if len(recorder.spans) != len(want) {
+		t.Fatalf("got %d spans, want %d", len(recorder.spans), len(want))
 	}
-	for i, head := range up.received() {
-		wantParent := fmt.Sprintf("00-%02x%s-%02x%s-01", i+1, strings.Repeat("0", 30), i+1, strings.Repeat("0", 14))
-		if got := field(head, "Traceparent"); got != wantParent {
-			t.Errorf("attempt %d receives %s", i, got)
+	for i, attempt := range recorder.spans {
+		if attempt.String() != want[i] || attempt.ended != 1 {
+			t.Errorf("got %s, ended %d times, want %s, ended once", attempt, attempt.ended, want[i])
 		}
-	}
-	for i, s := range tr.spans {
-		if s.String() != want[i] || s.ended != 1 {
-			t.Errorf("got %s, ended %d times, want %s", s, s.ended, want[i])
+
+		// The upstream sees the span of its own attempt as the parent.
+		wantParent := fmt.Sprintf("00-%s-%s-01", attempt.ids.TraceID(), attempt.ids.SpanID())
+		if got := headerValue(upstream.received()[i], "Traceparent"); got != wantParent {
+			t.Errorf("attempt %d has sent the traceparent %s, want %s", i, got, wantParent)
 		}
 	}
 }
 
-func TestSpanHasUpstreamOfAttempt(t *testing.T) {
+// A query can contain secrets.
+func TestSpanNamesTheUpstreamAndThePathButNotTheQuery(t *testing.T) {
 	t.Parallel()
-	tr := &tracer{}
-	up := startTestServer(t, always(ok))
-	p := newTestProxy(t, pool.Options{})
-	u := p.Forwarder("", configFor(up.url))
-	ex := newExchange(t, get("/a/b?token=secret"))
-	ex.Path = "/a/b"
-	ex.Tracer = tr
-	if _, err := u.Forward(trace.ContextWithSpan(t.Context(), &span{}), ex); err != nil {
+	upstream := startUpstream(t, always(okResponse))
+	recorder := &tracer{}
+	exchange := newExchange(t, get("/a/b?token=secret"))
+	exchange.Tracer = recorder
+	withParent := trace.ContextWithSpan(t.Context(), &span{})
+
+	if _, err := newTestRoute(t, upstream.url).Forward(withParent, exchange); err != nil {
 		t.Fatal(err)
 	}
+
 	got := map[attribute.Key]string{}
-	for _, kv := range tr.spans[0].attrs {
-		got[kv.Key] = kv.Value.String()
+	for _, attr := range recorder.spans[0].attrs {
+		got[attr.Key] = attr.Value.String()
 	}
-	host, port, _ := strings.Cut(up.addr, ":")
+	host, port, _ := strings.Cut(upstream.addr, ":")
 	want := map[attribute.Key]string{
 		"http.request.method":       "GET",
 		"http.response.status_code": "200",
-		"url.full":                  up.url + "/a/b",
+		"url.full":                  upstream.url + "/a/b",
 		"server.address":            host,
 		"server.port":               port,
 		"network.peer.address":      host,
 		"network.peer.port":         port,
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Error(diff)
+		t.Errorf("attributes (-want +got):\n%s", diff)
 	}
 }
 
 func TestNoSpanWithoutRecordingParent(t *testing.T) {
 	t.Parallel()
-	tr := &tracer{}
-	up := startTestServer(t, always(ok))
-	p := newTestProxy(t, pool.Options{})
-	u := p.Forwarder("", configFor(up.url))
-	ex := newExchange(t, get("/"))
-	ex.Tracer = tr
-	forward(t, u, ex)
-	if len(tr.spans) != 0 {
-		t.Errorf("got %d spans", len(tr.spans))
+	upstream := startUpstream(t, always(okResponse))
+	recorder := &tracer{}
+	exchange := newExchange(t, get("/"))
+	exchange.Tracer = recorder
+
+	forward(t, newTestRoute(t, upstream.url), exchange) // with a context that has no span
+
+	if got := len(recorder.spans); got != 0 {
+		t.Errorf("got %d spans, want none", got)
 	}
 }

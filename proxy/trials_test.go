@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"errors"
-	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/proxy/balancer"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // Package tests/resilience tests how users fare under faults and attacks. These tests need exact sequences of requests.
@@ -27,23 +27,25 @@ type soleBackend struct {
 	route  *Forwarder
 }
 
+// withSoleBackend runs a parallel test with a soleBackend. Five failures open its breaker for 5 s. Even then, a request
+// that is not expected to fail can pass as a trial, see [pool.Backend.AdmitTrial].
 func withSoleBackend(t *testing.T, test func(*soleBackend), change ...func(*UpstreamConfig)) {
 	t.Helper()
 	t.Parallel()
 
 	synctest.Test(t, func(t *testing.T) {
 		s := &soleBackend{t: t}
-		backend := newMemoryBackend(func(_ int, head string) string {
+		backend := newMemoryUpstream(func(_ int, head string) string {
 			switch {
 			case strings.HasPrefix(head, "GET /slow"):
 				time.Sleep(time.Second)
 			case strings.HasPrefix(head, "GET /broken"), s.isDown.Load():
-				return status(502)
+				return statusResponse(502)
 			}
-			return ok
+			return okResponse
 		})
 		s.proxy = newProxy(pool.Options{Dial: backend.dial})
-		defer end(s.proxy)
+		defer closeAndWait(s.proxy)
 		s.route = s.proxy.Forwarder("", configFor(backend.url, change...))
 
 		test(s)
@@ -52,10 +54,10 @@ func withSoleBackend(t *testing.T, test func(*soleBackend), change ...func(*Upst
 
 // send returns the status of a request. A rejection by the breaker is a 503.
 func (s *soleBackend) send(client netip.Addr, path string) int {
-	ex := newExchange(s.t, get(path))
-	ex.Client.LimitAddr = client
+	exchange := newExchange(s.t, get(path))
+	exchange.Client.LimitAddr = client
 
-	result, err := s.route.Forward(s.t.Context(), ex)
+	result, err := s.route.Forward(s.t.Context(), exchange)
 	if errors.Is(err, ErrCircuitOpen) {
 		return 503
 	}
@@ -88,6 +90,7 @@ func (s *soleBackend) sendSlow(clients []netip.Addr) int32 {
 	return served.Load()
 }
 
+// users and strangers return the addresses of two separate groups of clients.
 func users(count int) []netip.Addr     { return clientsIn(1, count) }
 func strangers(count int) []netip.Addr { return clientsIn(2, count) }
 
@@ -103,61 +106,78 @@ func clientsIn(network byte, count int) (clients []netip.Addr) {
 func TestOneClientSeesTheBreakerOpenAndClose(t *testing.T) {
 	withSoleBackend(t, func(s *soleBackend) {
 		user := users(1)[0]
-		got := []int{s.send(user, "/")}
+		expect := func(when string, want int) {
+			t.Helper()
+			if got := s.send(user, "/"); got != want {
+				t.Errorf("%s: got %d, want %d", when, got, want)
+			}
+		}
+		expect("while the backend works", 200)
 
 		s.isDown.Store(true)
-		for range 6 {
-			got = append(got, s.send(user, "/"))
+		for range 5 {
+			expect("until the breaker opens", 502)
 		}
+		expect("while the breaker is open", 503)
 
 		s.isDown.Store(false)
 		time.Sleep(5 * time.Second)
-		got = append(got, s.send(user, "/"))
-
-		if want := []int{200, 502, 502, 502, 502, 502, 503, 200}; !slices.Equal(got, want) {
-			t.Errorf("got %v, want %v", got, want)
-		}
+		expect("when a probe is due", 200)
 	})
 }
 
-func TestClientOfABrokenEndpointReachesTheOthers(t *testing.T) {
+// A whole office can have one address. Its failures at one URL open the breaker, but another URL gets a trial.
+func TestClientOfABrokenEndpointStillReachesOtherEndpoints(t *testing.T) {
 	withSoleBackend(t, func(s *soleBackend) {
-		office := users(1)
-		s.sendBroken(slices.Repeat(office, 10))
+		office := users(1)[0]
+		for range 10 {
+			s.send(office, "/broken")
+		}
 		checkBreaker(t, s.proxy, "open")
 
-		if got := s.send(office[0], "/"); got != 200 {
-			t.Errorf("got %d, want 200", got)
+		if got := s.send(office, "/"); got != 200 {
+			t.Errorf("another endpoint: got %d, want 200", got)
 		}
 	})
 }
 
-// Requests without an address can be from different clients, so one's success excuses another's failure.
+// A client's own success does not excuse its failures at the same URL. But requests without an address can be from
+// different clients, so for them it does.
 func TestUnknownClientsAreNotOneClient(t *testing.T) {
 	withSoleBackend(t, func(s *soleBackend) {
-		s.send(netip.Addr{}, "/")
+		var unknown netip.Addr
+		s.send(unknown, "/")
+
 		s.isDown.Store(true)
-		for range 20 {
-			s.send(netip.Addr{}, "/")
+		for range 20 { // all within the 5 s for which a success counts
+			s.send(unknown, "/")
 		}
+
 		checkBreaker(t, s.proxy, "closed")
 	})
 }
 
+// If each of thousands of clients got a trial, an open breaker would give the backend no relief.
 func TestOpenBreakerGivesABoundedNumberOfClientsATrial(t *testing.T) {
 	withSoleBackend(t, func(s *soleBackend) {
-		if forwarded := s.sendBroken(users(3000)); forwarded != 9 {
-			t.Errorf("the backend got %d requests, want 8 and the one trial of this second", forwarded)
+		forwarded := s.sendBroken(users(3000))
+
+		want := 8 + 1 // once 8 clients have failed, there is one trial a second
+		if forwarded != want {
+			t.Errorf("the backend got %d requests, want %d", forwarded, want)
 		}
 	})
 }
 
+// While at least 8 clients have recently failed, there is only one trial a second.
 func TestPacingOfTrialsEndsWhenTheCrowdHasLeft(t *testing.T) {
 	withSoleBackend(t, func(s *soleBackend) {
 		s.sendBroken(strangers(200))
-		time.Sleep(10 * time.Second)
+		time.Sleep(10 * time.Second) // their failures expire
 
+		// With pacing, these three would use up the trial of this second.
 		s.sendBroken(strangers(3))
+
 		if got := s.send(users(1)[0], "/"); got != 200 {
 			t.Errorf("the user got %d, want 200", got)
 		}
@@ -165,61 +185,64 @@ func TestPacingOfTrialsEndsWhenTheCrowdHasLeft(t *testing.T) {
 }
 
 // A browser sends several requests at once, but a frozen backend must not hold many.
-func TestConcurrentTrials(t *testing.T) {
+func TestConcurrentTrialsAreLimitedPerClientAndInTotal(t *testing.T) {
 	t.Parallel()
-
-	type testCase struct {
+	tests := []struct {
+		name         string
 		clients      int
 		requestsEach int
 		wantServed   int32
+	}{
+		{name: "a browser gets all its requests through", clients: 1, requestsEach: 6, wantServed: 6},
+		{name: "a backend takes 64 trials at once", clients: 100, requestsEach: 1, wantServed: 64},
+		{name: "one client gets a quarter of them", clients: 1, requestsEach: 100, wantServed: 64 / 4},
 	}
-	f := func(tc testCase) {
-		t.Run(fmt.Sprint(tc.clients, " clients with ", tc.requestsEach), func(t *testing.T) {
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			withSoleBackend(t, func(s *soleBackend) {
-				s.sendBroken(slices.Repeat(strangers(1), 10))
+				s.sendBroken(slices.Repeat(strangers(1), 10)) // opens the breaker
 
-				served := s.sendSlow(slices.Repeat(users(tc.clients), tc.requestsEach))
-				if served != tc.wantServed {
-					t.Errorf("%d requests were served, want %d", served, tc.wantServed)
+				served := s.sendSlow(slices.Repeat(users(test.clients), test.requestsEach))
+
+				if served != test.wantServed {
+					t.Errorf("%d requests were served, want %d", served, test.wantServed)
 				}
 			})
 		})
 	}
-
-	f(testCase{clients: 1, requestsEach: 6, wantServed: 6})
-	f(testCase{clients: 1, requestsEach: 100, wantServed: 16})
-	f(testCase{clients: 100, requestsEach: 1, wantServed: 64})
 }
 
-// A health check or a peer can close the breaker while the backend is still silent for this node.
+// A health check or a peer can close the breaker before the backend has served this node again. Slow start then must
+// not hold requests to the limit of 64 concurrent trials.
 func TestSlowStartOfASilentBackendRefusesNobody(t *testing.T) {
 	withSoleBackend(t, func(s *soleBackend) {
-		s.sendBroken(strangers(1))
+		s.sendBroken(strangers(1)) // this node has seen a failure, and no success
 
+		// The health check fails and passes again, so slow start begins.
 		breaker := s.route.balancer.Backends()[0].Breaker
 		breaker.SetHealthy(false)
 		time.Sleep(3 * time.Second)
 		breaker.SetHealthy(true)
 
 		if served := s.sendSlow(users(100)); served != 100 {
-			t.Errorf("%d of 100 requests were served", served)
+			t.Errorf("%d of 100 requests were served, want all", served)
 		}
 	})
 }
 
+// The primary fails most clients, but has just served one. Its breaker must not open for a backup that cannot help.
 func TestPrimaryStaysInUseWhileItsBackupIsDown(t *testing.T) {
-	withBackup := func(c *UpstreamConfig) {
-		c.Upstreams = []WeightedURL{{URL: c.URL}, {URL: "http://192.0.2.2", Backup: true}}
-		c.URL = ""
-	}
+	withBackup := withUpstreams(
+		WeightedURL{URL: "http://" + backendA},
+		WeightedURL{URL: "http://" + backendB, Backup: true},
+	)
 	withSoleBackend(t, func(s *soleBackend) {
-		if _, err := s.proxy.Override("192.0.2.2:80", "open", time.Hour); err != nil {
-			s.t.Fatal(err)
-		}
+		testutil.Must(s.proxy.Override(backendB, "open", time.Hour))
 
 		s.send(users(1)[0], "/")
 		s.sendBroken(strangers(100))
-		checkBreaker(t, s.proxy, "closed")
+
+		checkBreaker(t, s.proxy, "closed") // of the primary
 	}, withBackup)
 }
 
@@ -227,53 +250,51 @@ func TestBreakerThatIsOffIgnoresPeers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		members := func() []string { return []string{"on", "off"} }
-		network := newFakeNetwork()
-		on := newProxy(pool.Options{Dial: network.dial, Self: "on", Members: members})
-		defer end(on)
-		off := newProxy(pool.Options{Dial: network.dial, Self: "off", Members: members})
-		defer end(off)
+		network := newFakeNetwork() // refuses all connections
+		nodeOn := newProxy(pool.Options{Dial: network.dial, Self: "on", Members: members})
+		defer closeAndWait(nodeOn)
+		nodeOff := newProxy(pool.Options{Dial: network.dial, Self: "off", Members: members})
+		defer closeAndWait(nodeOff)
 
-		route := on.Forwarder("", configFor("http://"+backendA))
-		off.Forwarder("", configFor("http://"+backendA, func(c *UpstreamConfig) { c.Breaker.IsOff = true }))
-		on.SetBroadcast(func(message []byte) {
-			if err := off.Merge(message); err != nil {
+		route := newRoute(nodeOn, "http://"+backendA)
+		newRoute(nodeOff, "http://"+backendA, func(c *UpstreamConfig) { c.Breaker.IsOff = true })
+		nodeOn.SetBroadcast(func(message []byte) {
+			if err := nodeOff.Merge(message); err != nil {
 				t.Error(err)
 			}
 		})
 
 		for range 10 {
-			_, _ = route.Forward(t.Context(), newExchange(t, get("/")))
+			_, _ = tryGet(t, route, "/")
 		}
-		checkBreaker(t, on, "open")
-		checkBreaker(t, off, "closed")
+
+		checkBreaker(t, nodeOn, "open")
+		checkBreaker(t, nodeOff, "closed") // with a breaker, it would be suspect
 	})
 }
 
+// Of three backends, one is already dead. When a second one begins to fail, it loses its requests as quickly as ever.
 func TestSecondFaultyBackendIsCutOffAtOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const dead = "192.0.2.99:80"
 		network := newFakeNetwork(backendA, backendB)
-		p := newProxy(pool.Options{Dial: network.dial})
-		defer end(p)
-		upstreams := several(
-			WeightedURL{URL: "http://" + backendA},
-			WeightedURL{URL: "http://" + backendB},
-			WeightedURL{URL: "http://" + dead},
-		)
-		route := p.Forwarder("", configFor("", upstreams, func(c *UpstreamConfig) { c.Balance = balancer.RoundRobin }))
-		send := func() {
-			for range 60 {
-				_, _ = route.Forward(t.Context(), newExchange(t, get("/")))
-			}
+		proxy := newProxy(pool.Options{Dial: network.dial})
+		defer closeAndWait(proxy)
+		urls := []string{"http://" + backendA, "http://" + backendB, "http://" + dead}
+		route := addRoute(proxy, configForAll(urls, withBalance(balancer.RoundRobin)))
+		for range 60 {
+			_, _ = tryGet(t, route, "/")
 		}
-		send()
 
-		network.set(backendA, 502)
-		before := len(network.heads(backendA))
-		send()
-		if got := len(network.heads(backendA)) - before; got != 5 {
-			t.Errorf("the faulty backend got %d requests, want 5", got)
+		network.setStatus(backendA, 502)
+		before := len(network.received(backendA))
+		for range 60 {
+			_, _ = tryGet(t, route, "/")
+		}
+
+		if got := len(network.received(backendA)) - before; got != 5 {
+			t.Errorf("the faulty backend got %d requests, want the 5 that open its breaker", got)
 		}
 	})
 }
@@ -282,21 +303,21 @@ func TestSecondFaultyBackendIsCutOffAtOnce(t *testing.T) {
 func TestOnlyBackendIsUsedAtOnceAfterARestart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		network := newFakeNetwork()
-		p := newProxy(pool.Options{Dial: network.dial})
-		defer end(p)
-		route := p.Forwarder("", configFor("http://"+backendA))
-		send := func() {
-			for range 100 {
-				_, _ = route.Forward(t.Context(), newExchange(t, get("/")))
-			}
+		network := newFakeNetwork() // refuses connections, so the breaker opens
+		proxy := newProxy(pool.Options{Dial: network.dial})
+		defer closeAndWait(proxy)
+		route := newRoute(proxy, "http://"+backendA)
+		for range 100 {
+			_, _ = tryGet(t, route, "/")
 		}
-		send()
 
-		network.set(backendA, 200)
-		time.Sleep(5 * time.Second)
-		send()
-		if got := len(network.heads(backendA)); got != 100 {
+		network.setStatus(backendA, 200)
+		time.Sleep(5 * time.Second) // until a probe is due
+		for range 100 {
+			_, _ = tryGet(t, route, "/")
+		}
+
+		if got := len(network.received(backendA)); got != 100 {
 			t.Errorf("the backend got %d of 100 requests, want all", got)
 		}
 	})

@@ -6,132 +6,137 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"strings"
+	"sync"
 	"testing"
 
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
-	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// gateway serves u to clients like a node, and returns its address.
-func gateway(t *testing.T, u *Forwarder) string {
+// serveRoute serves a route to clients like a node, and returns its address. Like a node, it responds with 400 to a
+// path that router.CanonicalPath rejects.
+func serveRoute(t *testing.T, route *Forwarder) string {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
+	server := &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
 		path, err := router.CanonicalPath(ctx.URI().PathOriginal())
 		if err != nil {
 			ctx.Error("", fasthttp.StatusBadRequest)
 			return
 		}
-		ex := &Exchange{
+
+		exchange := &Exchange{
 			Request:  &ctx.Request,
 			Response: &ctx.Response,
 			Path:     path,
 			Client:   Client{Forwarded: header.Forwarded{Peer: netip.MustParseAddr("127.0.0.1")}},
 		}
-		if _, err := u.Forward(t.Context(), ex); err != nil {
+		if _, err := route.Forward(t.Context(), exchange); err != nil {
 			ctx.Error("", fasthttp.StatusBadGateway)
 		}
 	}}
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		_ = s.Serve(l)
-	}()
+
+	listener := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = server.Serve(listener) })
 	t.Cleanup(func() {
-		_ = s.Shutdown()
-		<-done
+		_ = server.Shutdown()
+		serving.Wait()
 	})
-	return l.Addr().String()
+	return listener.Addr().String()
 }
 
-func TestResponsesAreForwarded(t *testing.T) {
+// However the upstream marks the end of a body, the client gets that body, and can use its connection again.
+func TestResponsesReachTheClientOnAReusableConnection(t *testing.T) {
 	t.Parallel()
+	tests := []struct {
+		name     string
+		method   string
+		response string
 
-	type testCase struct {
-		method     string
-		response   string
-		wantLength string
+		wantLength string // Content-Length, if there is one
 		wantBody   string
+	}{
+		{name: "a known length", method: "GET", response: okResponse, wantLength: "2", wantBody: "ok"},
+		{name: "HEAD", method: "HEAD", response: "HTTP/1.1 200 OK\r\nContent-Length: 42\r\n\r\n", wantLength: "42"},
+		{name: "304", method: "GET", response: "HTTP/1.1 304 Not Modified\r\nETag: x\r\n\r\n"},
+		{name: "204", method: "GET", response: "HTTP/1.1 204 No Content\r\n\r\n"},
+		{
+			name:       "chunks that arrive with the header get a length",
+			method:     "GET",
+			response:   "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
+			wantLength: "2",
+			wantBody:   "ok",
+		},
+		{
+			name:     "a body that ends with its connection is streamed",
+			method:   "GET",
+			response: "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nok",
+			wantBody: "ok",
+		},
+		{
+			name:       "HTTP1.0",
+			method:     "GET",
+			response:   "HTTP/1.0 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok",
+			wantLength: "2",
+			wantBody:   "ok",
+		},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.method, tc.response), func(t *testing.T) {
-			t.Helper()
-			up := startTestServer(t, always(tc.response))
-			c, err := net.Dial("tcp", gateway(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))))
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer c.Close()
-			r := bufio.NewReader(c)
-			// Twice, because the client connection must stay usable whatever the upstream does.
-			for range 2 {
-				if _, err := io.WriteString(c, request(tc.method, "/")); err != nil {
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			upstream := startUpstream(t, always(test.response))
+			client := testutil.Must(net.Dial("tcp", serveRoute(t, newTestRoute(t, upstream.url))))
+			defer client.Close()
+			reader := bufio.NewReader(client)
+
+			for range 2 { // on the same connection
+				if _, err := io.WriteString(client, request(test.method, "/")); err != nil {
 					t.Fatal(err)
 				}
-				got, err := http.ReadResponse(r, &http.Request{Method: tc.method})
+				got, err := http.ReadResponse(reader, &http.Request{Method: test.method})
 				if err != nil {
-					t.Fatalf("%s %q: %v", tc.method, tc.response, err)
+					t.Fatal(err)
 				}
-				body, err := io.ReadAll(got.Body)
-				if err != nil || string(body) != tc.wantBody ||
-					got.Header.Get("Content-Length") != tc.wantLength || got.Close {
-					t.Errorf("%s %q: got body %q, %v, length %q, close %v",
-						tc.method, tc.response, body, err, got.Header.Get("Content-Length"), got.Close)
+
+				if body, err := io.ReadAll(got.Body); err != nil || string(body) != test.wantBody {
+					t.Errorf("got the body %q and %v, want %q", body, err, test.wantBody)
+				}
+				if length := got.Header.Get("Content-Length"); length != test.wantLength {
+					t.Errorf("got the length %q, want %q", length, test.wantLength)
+				}
+				if got.Close {
+					t.Error("the response closes the connection of the client")
 				}
 			}
 		})
 	}
-
-	f(testCase{method: "GET", response: ok, wantLength: "2", wantBody: "ok"})
-	f(testCase{method: "HEAD", response: "HTTP/1.1 200 OK\r\nContent-Length: 42\r\n\r\n", wantLength: "42"})
-	f(testCase{method: "GET", response: "HTTP/1.1 304 Not Modified\r\nETag: x\r\n\r\n"})
-	f(testCase{method: "GET", response: "HTTP/1.1 204 No Content\r\n\r\n"})
-	f(testCase{
-		method:     "GET",
-		response:   "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
-		wantLength: "2",
-		wantBody:   "ok",
-	})
-	// Streamed: the length is only known at the end.
-	f(testCase{method: "GET", response: "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nok", wantBody: "ok"})
-	f(testCase{
-		method:     "GET",
-		response:   "HTTP/1.0 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok",
-		wantLength: "2",
-		wantBody:   "ok",
-	})
 }
 
+// An upstream could resolve these to a path of another route, such as /admin.
 func TestPathsWithDotSegmentsAreNotForwarded(t *testing.T) {
 	t.Parallel()
-	up := startTestServer(t, always(ok))
-	addr := gateway(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url)))
+	upstream := startUpstream(t, always(okResponse))
+	addr := serveRoute(t, newTestRoute(t, upstream.url))
+
 	for _, path := range []string{
-		"/x/../admin/x", "/x%2f..%2fadmin/x", "/x/%2e%2e/admin", "/..;/admin", "/x\\..\\admin", "/a%00",
+		"/x/../admin/x", "/x%2f..%2fadmin/x", "/x/%2e%2e/admin", "/..;/admin", `/x\..\admin`, "/a%00",
 	} {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			c, err := net.Dial("tcp", addr)
-			if err != nil {
-				t.Fatal(err)
-			}
-			_, _ = io.WriteString(c, get(path))
-			got, err := http.ReadResponse(bufio.NewReader(c), nil)
+			client := testutil.Must(net.Dial("tcp", addr))
+			defer client.Close()
+
+			_, _ = io.WriteString(client, get(path))
+			got, err := http.ReadResponse(bufio.NewReader(client), nil)
+
 			if err != nil || got.StatusCode != http.StatusBadRequest {
 				t.Errorf("%s: got %v, %v, want 400", path, got, err)
 			}
-			_ = c.Close()
 		})
 	}
-	if got := up.received(); len(got) != 0 {
-		t.Errorf("the upstream got %q", strings.Join(got, "; "))
+
+	if got := upstream.received(); len(got) != 0 {
+		t.Errorf("the upstream got %q, want nothing", got)
 	}
 }
