@@ -4,72 +4,94 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// limitOf returns settings with n connections and the longest wait_ms. The queue also has room for n requests.
 func limitOf(n int) ConnectionsConfig { return ConnectionsConfig{Max: n, WaitMS: maxDurationMS} }
+
+// noWait is the time that a request has left if it cannot wait for a connection.
+const noWait = 0
+
+// anyClient is an unknown client, to which no limit per client applies.
+var anyClient netip.Addr
+
+// newFullLimiter returns a limiter for n connections, all of which are in use.
+func newFullLimiter(t *testing.T, n int) *ConnLimiter {
+	limiter := NewConnLimiter(limitOf(n), nil)
+	for range n {
+		testutil.Must(limiter.Acquire(t.Context(), anyClient, noWait))
+	}
+	return limiter
+}
 
 func TestConnLimiterServesInOrder(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := NewConnLimiter(limitOf(2), nil)
-		for range 2 {
-			if _, err := g.Acquire(t.Context(), netip.Addr{}, 0); err != nil {
-				t.Fatal(err)
-			}
-		}
-		var order []int
-		for i := range 2 {
+		limiter := newFullLimiter(t, 2)
+
+		// Two requests fill the queue, so a third one is rejected.
+		var served []string
+		for _, name := range []string{"first", "second"} {
 			go func() {
-				if _, err := g.Acquire(t.Context(), netip.Addr{}, time.Hour); err != nil {
+				if _, err := limiter.Acquire(t.Context(), anyClient, time.Hour); err != nil {
 					t.Error(err)
 				}
-				order = append(order, i)
+				served = append(served, name)
 			}()
 			synctest.Wait()
 		}
-		if _, err := g.Acquire(t.Context(), netip.Addr{}, time.Hour); !errors.Is(err, errQueueFull) {
+		if _, err := limiter.Acquire(t.Context(), anyClient, time.Hour); !errors.Is(err, errQueueFull) {
 			t.Errorf("got %v, want the queue to be full", err)
 		}
-		g.Release(netip.Addr{})
-		synctest.Wait()
-		g.Release(netip.Addr{})
-		synctest.Wait()
-		if len(order) != 2 || order[0] != 0 {
-			t.Errorf("got %v", order)
+
+		for range 2 {
+			limiter.Release(anyClient)
+			synctest.Wait()
 		}
-		if got := g.inUse.Load(); got != 2 {
-			t.Errorf("%d are in use", got)
+
+		if want := []string{"first", "second"}; !slices.Equal(served, want) {
+			t.Errorf("served %q, want %q", served, want)
+		}
+		if got := limiter.InUse(); got != 2 {
+			t.Errorf("%d connections are in use, want 2", got)
 		}
 	})
 }
 
-func TestConnLimiterWaitEnds(t *testing.T) {
+func TestRequestLeavesTheQueueWhenItsTimeIsUp(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := NewConnLimiter(limitOf(1), nil)
-		g.inUse.Add(1)
-		expectTimeout := func(ctx context.Context, wait, want time.Duration) {
+		limiter := newFullLimiter(t, 1)
+		checkTimesOut := func(ctx context.Context, timeLeft, wantAfter time.Duration) {
 			t.Helper()
 			start := time.Now()
-			waited, err := g.Acquire(ctx, netip.Addr{}, wait)
-			if !errors.Is(err, errAcquireTimeout) || time.Since(start) != want || waited != want {
-				t.Errorf("got %v after %v", err, time.Since(start))
+			waited, err := limiter.Acquire(ctx, anyClient, timeLeft)
+			if took := time.Since(start); !errors.Is(err, errAcquireTimeout) || took != wantAfter || waited != took {
+				t.Errorf("got %v after %v (reported as %v), want a timeout after %v", err, took, waited, wantAfter)
 			}
-			if n := len(g.waiters); n != 0 {
-				t.Errorf("%d are left in the queue", n)
+			if n := len(limiter.waiters); n != 0 {
+				t.Errorf("%d requests are left in the queue", n)
 			}
 		}
-		expectTimeout(t.Context(), 0, 0)
-		expectTimeout(t.Context(), time.Second, time.Second)
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+
+		checkTimesOut(t.Context(), noWait, 0)
+		checkTimesOut(t.Context(), time.Second, time.Second)
+
+		endsInASecond, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		expectTimeout(ctx, time.Hour, time.Second)
-		g.configure(limitOf(2))
-		if _, err := g.Acquire(t.Context(), netip.Addr{}, 0); err != nil {
-			t.Errorf("got %v after the limit grew", err)
+		checkTimesOut(endsInASecond, time.Hour, time.Second)
+
+		// None of these requests takes the connection that a higher limit adds.
+		limiter.configure(limitOf(2))
+		if _, err := limiter.Acquire(t.Context(), anyClient, noWait); err != nil {
+			t.Errorf("after the limit grew: got %v, want a connection", err)
 		}
 	})
 }
@@ -77,17 +99,18 @@ func TestConnLimiterWaitEnds(t *testing.T) {
 func TestHigherConnLimitServesWaiters(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := NewConnLimiter(limitOf(1), nil)
-		g.inUse.Add(1)
-		in := false
+		limiter := newFullLimiter(t, 1)
+		isServed := false
 		go func() {
-			_, err := g.Acquire(t.Context(), netip.Addr{}, time.Hour)
-			in = err == nil
+			_, err := limiter.Acquire(t.Context(), anyClient, time.Hour)
+			isServed = err == nil
 		}()
 		synctest.Wait()
-		g.configure(limitOf(2))
+
+		limiter.configure(limitOf(2))
 		synctest.Wait()
-		if !in {
+
+		if !isServed {
 			t.Error("the queued request still waits")
 		}
 	})
@@ -96,38 +119,38 @@ func TestHigherConnLimitServesWaiters(t *testing.T) {
 // Every waiting request is served, and the number of connections never exceeds the limit.
 func TestConnLimiterUnderContention(t *testing.T) {
 	t.Parallel()
-	g := NewConnLimiter(limitOf(3), nil)
-	done := make(chan struct{})
-	for range 6 { // as many as may be active and waiting
-		go func() {
-			defer func() { done <- struct{}{} }()
+	const limit = 3
+	limiter := NewConnLimiter(limitOf(limit), nil)
+
+	var workers sync.WaitGroup
+	for range 2 * limit { // as many as may be active and waiting
+		workers.Go(func() {
 			for range 2000 {
-				if _, err := g.Acquire(context.Background(), netip.Addr{}, time.Minute); err != nil {
+				if _, err := limiter.Acquire(context.Background(), anyClient, time.Minute); err != nil {
 					t.Error(err)
 					return
 				}
-				if n := g.inUse.Load(); n > 3 {
-					t.Errorf("%d are in use", n)
+				if n := limiter.InUse(); n > limit {
+					t.Errorf("%d connections are in use, want at most %d", n, limit)
 				}
-				g.Release(netip.Addr{})
+				limiter.Release(anyClient)
 			}
-		}()
+		})
 	}
-	for range 6 {
-		<-done
-	}
-	if g.inUse.Load() != 0 || len(g.waiters) != 0 {
-		t.Errorf("%d in use and %d queued are left", g.inUse.Load(), len(g.waiters))
+	workers.Wait()
+
+	if limiter.InUse() != 0 || len(limiter.waiters) != 0 {
+		t.Errorf("%d in use and %d queued are left, want none", limiter.InUse(), len(limiter.waiters))
 	}
 }
 
 func BenchmarkConnLimiter(b *testing.B) {
-	g := NewConnLimiter(limitOf(100), nil)
+	limiter := NewConnLimiter(limitOf(100), nil)
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := g.Acquire(context.Background(), netip.Addr{}, time.Second); err != nil {
+		if _, err := limiter.Acquire(context.Background(), netip.Addr{}, time.Second); err != nil {
 			b.Fatal(err)
 		}
-		g.Release(netip.Addr{})
+		limiter.Release(netip.Addr{})
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
 
+// A local server may listen only on ::1, even if /etc/hosts does not list that address.
 func TestLocalhostHasBothFamilies(t *testing.T) {
 	t.Parallel()
 	ips, err := resolveHost(t.Context(), "localhost")
@@ -33,42 +34,46 @@ func resolveSlowly(ctx context.Context, _ string) ([]netip.Addr, error) {
 	return []netip.Addr{netip.MustParseAddr("10.0.0.1")}, nil
 }
 
+// A lookup that takes 5 s must be allowed to finish, and the first request waits for it.
 func TestUpstreamWithSlowDNS(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		m := NewManager(Options{Resolve: resolveSlowly})
-		defer m.Close()
+		manager := NewManager(Options{Resolve: resolveSlowly})
+		defer manager.Close()
 
-		err := m.Upstream("", Config{Address: Address{Host: "users", Port: 80}}).WaitResolved(t.Context())
+		err := manager.Upstream("", Config{Address: Address{Host: "users", Port: 80}}).WaitResolved(t.Context())
 		if err != nil {
 			t.Error(err)
 		}
 	})
 }
 
+// Each lookup fails after 20 s. Once the first one has failed, a request does not wait that long for the next one.
 func TestRequestsDoNotWaitForDeadDNSAgain(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		m := NewManager(Options{Resolve: func(ctx context.Context, _ string) ([]netip.Addr, error) {
+		manager := NewManager(Options{Resolve: func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			deadline.Sleep(ctx, 20*time.Second)
 			return nil, io.EOF
 		}})
-		defer m.Close()
-		u := m.Upstream("", Config{Address: Address{Host: "users", Port: 80}})
+		defer manager.Close()
+		upstream := manager.Upstream("", Config{Address: Address{Host: "users", Port: 80}})
 		time.Sleep(21 * time.Second)
 
 		start := time.Now()
-		err := u.WaitResolved(t.Context())
+		err := upstream.WaitResolved(t.Context())
 		if !errors.Is(err, io.EOF) || time.Since(start) > slowLookup {
 			t.Errorf("got %v after %s, want the last error within %s", err, time.Since(start), slowLookup)
 		}
 	})
 }
 
+// The name of the proxy is looked up in the background. So a dial that has 1 s does not fail for a lookup of 5 s. The
+// dialer returns io.EOF as a sign that it was reached.
 func TestHTTPSProxyWithSlowDNS(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		m := NewManager(Options{
+		manager := NewManager(Options{
 			Proxy:   &httpproxy.Config{HTTPSProxy: "proxy:3128"},
 			Resolve: resolveSlowly,
 			Dial: func(_ context.Context, _, addr string) (net.Conn, error) {
@@ -78,11 +83,11 @@ func TestHTTPSProxyWithSlowDNS(t *testing.T) {
 				return nil, io.EOF
 			},
 		})
-		defer m.Close()
-		u := m.Upstream("", Config{Address: Address{Host: "users", Port: 80}, UseHTTPSProxy: true})
+		defer manager.Close()
+		upstream := manager.Upstream("", Config{Address: Address{Host: "users", Port: 80}, UseHTTPSProxy: true})
 
 		time.Sleep(time.Hour)
-		_, _, err := u.dial((*u.Backends())[0], u.connector, time.Second)
+		_, _, err := upstream.dial((*upstream.Backends())[0], upstream.connector, time.Second)
 		if !errors.Is(err, io.EOF) {
 			t.Errorf("got %v, want the first request to reach the proxy", err)
 		}

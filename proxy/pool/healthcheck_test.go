@@ -22,78 +22,89 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// newLocalUpstream returns the upstream for a server on this machine.
+func newLocalUpstream(t *testing.T, addr net.Addr, isHTTP2 bool) *Upstream {
+	manager := NewManager(Options{})
+	t.Cleanup(manager.Close)
+	parsed := netip.MustParseAddrPort(addr.String())
+	address := Address{HTTP2: isHTTP2, Host: parsed.Addr().String(), Port: parsed.Port()}
+	return manager.Upstream("", Config{Address: address})
+}
+
+// The protocols for newLocalUpstream.
+const overHTTP1, overHTTP2 = false, true
+
+// checkOnce runs one health check of the upstream's only backend. It returns nil if the backend passes.
+func checkOnce(t *testing.T, upstream *Upstream, config HealthCheckConfig) error {
+	backend := (*upstream.Backends())[0]
+	config.Host = backend.Addr
+	return upstream.check(t.Context(), backend, healthCheck{HealthCheckConfig: config, connector: upstream.connector})
+}
+
 // Health checks use the protocol of the upstream. gRPC servers have a standard service for them.
 func TestHTTP2HealthCheck(t *testing.T) {
 	t.Parallel()
-	serving := []byte{0, 0, 0, 0, 2, 8, 1}
-	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch r.URL.Path {
-		case "/down":
-			w.WriteHeader(http.StatusServiceUnavailable)
-		case "/silent":
-			<-r.Context().Done()
-		case grpc.HealthPath:
-			w.Header().Set("Content-Type", "application/grpc")
-			w.Header().Set("Trailer", "Grpc-Status")
-			_, _ = w.Write(serving)
-			w.Header().Set("Grpc-Status", "0")
-		}
-	}))
-	server.Config.Protocols = new(http.Protocols)
-	server.Config.Protocols.SetUnencryptedHTTP2(true)
-	server.Start()
-	defer server.Close()
-	m := NewManager(Options{})
-	defer m.Close()
-	addr := netip.MustParseAddrPort(server.Listener.Addr().String())
-	u := m.Upstream("", Config{Address: Address{HTTP2: true, Host: addr.Addr().String(), Port: addr.Port()}})
-
-	type testCase struct {
+	const serving, notServing = 1, 2 // from grpc.health.v1
+	tests := []struct {
+		name        string
 		path        string
 		timeoutMS   int
+		grpcStatus  byte
 		wantHealthy bool
+	}{
+		{name: "200", path: "/up", timeoutMS: 60_000, wantHealthy: true},
+		{name: "503", path: "/down", timeoutMS: 60_000},
+		{name: "no response", path: "/silent", timeoutMS: 100},
+		{name: "gRPC is serving", path: grpc.HealthPath, timeoutMS: 60_000, grpcStatus: serving, wantHealthy: true},
+		{name: "gRPC is not serving", path: grpc.HealthPath, timeoutMS: 60_000, grpcStatus: notServing},
 	}
-	f := func(tc testCase) {
-		t.Helper()
-		t.Run(testutil.CaseName(tc.path), func(t *testing.T) {
-			t.Helper()
-			check := healthCheck{
-				HealthCheckConfig: HealthCheckConfig{Path: tc.path, TimeoutMS: tc.timeoutMS, Host: addr.String()},
-				connector:         u.connector,
-			}
-			if err := u.check(t.Context(), (*u.Backends())[0], check); (err == nil) != tc.wantHealthy {
-				t.Errorf("%s: got %v, want healthy: %t", tc.path, err, tc.wantHealthy)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				switch r.URL.Path {
+				case "/down":
+					w.WriteHeader(http.StatusServiceUnavailable)
+				case "/silent":
+					<-r.Context().Done()
+				case grpc.HealthPath:
+					w.Header().Set("Content-Type", "application/grpc")
+					w.Header().Set("Trailer", "Grpc-Status")
+					_, _ = w.Write([]byte{0, 0, 0, 0, 2, 8, test.grpcStatus}) // a message of 2 bytes: field 1
+					w.Header().Set("Grpc-Status", "0")
+				}
+			}))
+
+			server.Config.Protocols = new(http.Protocols)
+			server.Config.Protocols.SetUnencryptedHTTP2(true)
+			server.Start()
+			t.Cleanup(server.Close)
+			upstream := newLocalUpstream(t, server.Listener.Addr(), overHTTP2)
+
+			err := checkOnce(t, upstream, HealthCheckConfig{Path: test.path, TimeoutMS: test.timeoutMS})
+
+			if (err == nil) != test.wantHealthy {
+				t.Errorf("got %v, want healthy: %t", err, test.wantHealthy)
 			}
 		})
 	}
-
-	f(testCase{path: "/up", timeoutMS: 60_000, wantHealthy: true})
-	f(testCase{path: "/down", timeoutMS: 60_000, wantHealthy: false})
-	f(testCase{path: "/silent", timeoutMS: 100, wantHealthy: false})
-	f(testCase{path: grpc.HealthPath, timeoutMS: 60_000, wantHealthy: true})
-	serving[6] = 2 // NOT_SERVING
-	f(testCase{path: grpc.HealthPath, timeoutMS: 60_000, wantHealthy: false})
 }
 
 // A check reads a small response like any other request does, so an incomplete message fails it.
 func TestIncompleteResponseFailsHealthCheck(t *testing.T) {
 	t.Parallel()
+	// The server announces three bytes, and sends the path as the body.
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Length", "3")
-		_, _ = w.Write([]byte(r.URL.Path))
+		_, _ = io.WriteString(w, r.URL.Path)
 	}))
-	defer server.Close()
-	m := NewManager(Options{})
-	defer m.Close()
-	addr := netip.MustParseAddrPort(server.Listener.Addr().String())
-	u := m.Upstream("", Config{Address: Address{Host: addr.Addr().String(), Port: addr.Port()}})
-	for path, want := range map[string]bool{"/ok": true, "/": false} {
-		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			check := healthCheck{HealthCheckConfig{Path: path, TimeoutMS: 60_000, Host: addr.String()}, u.connector}
-			if err := u.check(t.Context(), (*u.Backends())[0], check); (err == nil) != want {
-				t.Errorf("%s: got %v, want healthy: %t", path, err, want)
-			}
-		})
+	t.Cleanup(server.Close)
+	upstream := newLocalUpstream(t, server.Listener.Addr(), overHTTP1)
+
+	if err := checkOnce(t, upstream, HealthCheckConfig{Path: "/ok", TimeoutMS: 60_000}); err != nil {
+		t.Errorf("three of three bytes: got %v, want the check to pass", err)
+	}
+	if err := checkOnce(t, upstream, HealthCheckConfig{Path: "/", TimeoutMS: 60_000}); err == nil {
+		t.Error("one of three bytes passes the check")
 	}
 }
 
@@ -105,13 +116,10 @@ type rawCheck struct {
 }
 
 // checkRawServer checks a server that sends the response, and then nothing. It returns the result of the check, and the
-// error with which the server sees the connection end: nil after a FIN.
+// error with which the server sees the connection end: nil after a FIN, and a timeout if it is still open after 20 s.
 func checkRawServer(t *testing.T, c rawCheck) (checkErr, connErr error) {
 	t.Helper()
-	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
-	if err != nil {
-		t.Fatal(err)
-	}
+	listener := testutil.Must(net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}))
 	defer listener.Close()
 	ended := make(chan error, 1)
 	go func() {
@@ -121,6 +129,7 @@ func checkRawServer(t *testing.T, c rawCheck) (checkErr, connErr error) {
 			return
 		}
 		defer conn.Close()
+
 		_ = conn.SetDeadline(time.Now().Add(20 * time.Second))
 		if c.response != "" {
 			_, _ = conn.Read(make([]byte, 4096))
@@ -130,25 +139,24 @@ func checkRawServer(t *testing.T, c rawCheck) (checkErr, connErr error) {
 		_, err = io.Copy(io.Discard, conn)
 		ended <- err
 	}()
-	m := NewManager(Options{})
-	defer m.Close()
-	addr := netip.MustParseAddrPort(listener.Addr().String())
-	u := m.Upstream("", Config{Address: Address{HTTP2: c.isHTTP2, Host: addr.Addr().String(), Port: addr.Port()}})
-	check := healthCheck{
-		HealthCheckConfig: HealthCheckConfig{Path: "/", TimeoutMS: c.timeoutMS, Host: addr.String()},
-		connector:         u.connector,
-	}
-	checkErr = u.check(t.Context(), (*u.Backends())[0], check)
+
+	upstream := newLocalUpstream(t, listener.Addr(), c.isHTTP2)
+	checkErr = checkOnce(t, upstream, HealthCheckConfig{Path: "/", TimeoutMS: c.timeoutMS})
 	_ = listener.SetDeadline(time.Now().Add(time.Second)) // a check that timed out may not have connected
 	return checkErr, <-ended
 }
 
+// Otherwise, each check of a silent server would leak a connection.
 func TestHTTP2HealthCheckClosesItsConnectionAtItsTimeout(t *testing.T) {
 	t.Parallel()
 	checkErr, connErr := checkRawServer(t, rawCheck{isHTTP2: true, timeoutMS: 100})
-	opErr, ok := errors.AsType[*net.OpError](connErr)
-	if checkErr == nil || (ok && opErr.Op != "accept" && opErr.Timeout()) {
-		t.Errorf("the check returned %v, and the server saw %v", checkErr, connErr)
+
+	if checkErr == nil {
+		t.Error("a silent server passes the check")
+	}
+	// A timeout in accept is fine: on a busy machine, the check may end before it has connected.
+	if opErr, ok := errors.AsType[*net.OpError](connErr); ok && opErr.Timeout() && opErr.Op != "accept" {
+		t.Errorf("the connection was still open after 20 s: %v", connErr)
 	}
 }
 
@@ -182,13 +190,10 @@ func TestHealthCheckNamesItsTimeout(t *testing.T) {
 	}
 }
 
-// The server closes the connection after a GOAWAY. It responds one round trip after the request.
+// Some servers close the connection as soon as they get a GOAWAY, so an early one would fail the check.
 func TestHTTP2HealthCheckSendsGoAwayAfterTheResponse(t *testing.T) {
 	t.Parallel()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	listener := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
 	defer listener.Close()
 	ended := make(chan struct{})
 	go func() {
@@ -199,15 +204,17 @@ func TestHTTP2HealthCheckSendsGoAwayAfterTheResponse(t *testing.T) {
 		}
 		defer conn.Close()
 		_, _ = io.ReadFull(conn, make([]byte, len(http2.ClientPreface)))
-		f := http2.NewFramer(conn, conn)
-		_ = f.WriteSettings()
-		for frame, err := f.ReadFrame(); err == nil; frame, err = f.ReadFrame() {
+		framer := http2.NewFramer(conn, conn)
+		_ = framer.WriteSettings()
+
+		// The server responds only when its ping has returned, so it sees an early GOAWAY first.
+		for frame, err := framer.ReadFrame(); err == nil; frame, err = framer.ReadFrame() {
 			switch frame.(type) {
 			case *http2.HeadersFrame:
-				_ = f.WritePing(false, [8]byte{})
+				_ = framer.WritePing(false, [8]byte{})
 			case *http2.PingFrame:
 				const status200 = 0x88 // in the static table of HPACK
-				_ = f.WriteHeaders(http2.HeadersFrameParam{
+				_ = framer.WriteHeaders(http2.HeadersFrameParam{
 					StreamID:      1,
 					BlockFragment: []byte{status200},
 					EndStream:     true,
@@ -218,40 +225,45 @@ func TestHTTP2HealthCheckSendsGoAwayAfterTheResponse(t *testing.T) {
 			}
 		}
 	}()
-	m := NewManager(Options{})
-	defer m.Close()
-	addr := netip.MustParseAddrPort(listener.Addr().String())
-	u := m.Upstream("", Config{Address: Address{HTTP2: true, Host: addr.Addr().String(), Port: addr.Port()}})
-	check := healthCheck{HealthCheckConfig{Path: "/", TimeoutMS: 60_000, Host: addr.String()}, u.connector}
-	if err := u.check(t.Context(), (*u.Backends())[0], check); err != nil {
-		t.Fatal(err)
+
+	upstream := newLocalUpstream(t, listener.Addr(), overHTTP2)
+	if err := checkOnce(t, upstream, HealthCheckConfig{Path: "/", TimeoutMS: 60_000}); err != nil {
+		t.Fatalf("got %v, want the check to pass", err)
 	}
-	<-ended
+
+	<-ended // the check has ended its connection
 }
 
-func TestHealthWithoutChecks(t *testing.T) {
+func TestWithoutChecksTheStatusFollowsRequestsAndDNS(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		m := NewManager(Options{Resolve: func(context.Context, string) ([]netip.Addr, error) { return nil, io.EOF }})
-		defer m.Close()
-		expect := func(health Health, lastError string) {
+		failLookup := func(context.Context, string) ([]netip.Addr, error) { return nil, io.EOF }
+		manager := NewManager(Options{Resolve: failLookup})
+		defer manager.Close()
+		checkStatus := func(want Health, wantLastError string) {
 			t.Helper()
-			if got := m.Statuses(); len(got) != 1 || got[0].Health != health || got[0].LastError != lastError {
-				t.Errorf("got %+v, want %s and the error %q", got, health, lastError)
+			if got := manager.Statuses(); len(got) != 1 || got[0].Health != want || got[0].LastError != wantLastError {
+				t.Errorf("got %+v, want %s and the error %q", got, want, wantLastError)
 			}
 		}
-		config := Config{Address: Address{Host: "10.0.0.1", Port: 80}, Breaker: new(breaker.DefaultConfig())}
-		b := (*m.Upstream("", config).Backends())[0]
-		expect(Unknown, "")
-		b.Done(Ticket{}, &transport.Result{Outcome: transport.DialFailed, Err: errors.New("refused")}, 0, FailureContext{})
-		expect(Unreachable, "refused")
-		b.Done(Ticket{}, &transport.Result{Outcome: transport.Answered, Status: 200}, 0, FailureContext{})
-		expect(Healthy, "refused")
-		time.Sleep(2 * time.Minute)
-		expect(Unknown, "refused")
 
-		m.Retain(nil)
-		_ = m.Upstream("", Config{Address: Address{Host: "typo", Port: 80}}).WaitResolved(t.Context())
-		expect(Unresolved, "EOF")
+		config := Config{Address: Address{Host: "10.0.0.1", Port: 80}, Breaker: new(breaker.DefaultConfig())}
+		backend := (*manager.Upstream("", config).Backends())[0]
+		reportRequest := func(result transport.Result) { backend.Done(Ticket{}, &result, 0, FailureContext{}) }
+		checkStatus(Unknown, "")
+
+		reportRequest(transport.Result{Outcome: transport.DialFailed, Err: errors.New("refused")})
+		checkStatus(Unreachable, "refused")
+
+		reportRequest(transport.Result{Outcome: transport.Answered, Status: 200})
+		checkStatus(Healthy, "refused")
+
+		time.Sleep(2 * time.Minute) // a result counts for one minute
+		checkStatus(Unknown, "refused")
+
+		// A reload replaces the upstream with a name whose lookup fails.
+		manager.Retain(nil)
+		_ = manager.Upstream("", Config{Address: Address{Host: "typo", Port: 80}}).WaitResolved(t.Context())
+		checkStatus(Unresolved, "EOF")
 	})
 }

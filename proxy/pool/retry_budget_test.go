@@ -5,33 +5,39 @@ import (
 	"time"
 )
 
+// The budget holds up to 10 retries. It refills with each request, and by one retry a second.
 func TestRetryBudgetRefills(t *testing.T) {
 	t.Parallel()
 	now := time.Unix(1000, 0)
-	b := &RetryBudget{origin: now}
-	spent := func(want int) {
+	budget := &RetryBudget{origin: now}
+	spendAll := func(want int) {
 		t.Helper()
-		n := 0
-		for n < 1000 && b.TryWithdraw(now) {
-			n++
+		got := 0
+		for got < 1000 && budget.TryWithdraw(now) {
+			got++
 		}
-		if n != want {
-			t.Errorf("%d retries, want %d", n, want)
+		if got != want {
+			t.Errorf("the budget allows %d retries, want %d", got, want)
 		}
 	}
-	spent(10) // the initial budget
+	spendAll(10)
+
 	for range 100 {
-		b.Deposit(0.2)
+		budget.Deposit(0.2)
 	}
-	spent(10) // the budget does not grow beyond that
+	spendAll(10) // not 20, because it is full at 10
+
 	for range 24 {
-		b.Deposit(0.2)
+		budget.Deposit(0.2)
 	}
-	spent(4)
+	spendAll(4) // of 4.8
+
 	now = now.Add(2500 * time.Millisecond)
-	spent(3) // 0.8 were left of the deposits
+	spendAll(3) // of 0.8 + 2.5
+
 	now = now.Add(5 * 365 * 24 * time.Hour)
-	spent(10)
-	now = now.Add(-time.Hour) // if the clock is set back, the budget stays the same
-	spent(0)
+	spendAll(10)
+
+	now = now.Add(-time.Hour) // setting the clock back does not refill it
+	spendAll(0)
 }
