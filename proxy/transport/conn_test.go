@@ -36,47 +36,45 @@ func (g *gathered) Read(b []byte) (int, error) {
 	return g.Conn.Read(b)
 }
 
-// A TLS record that arrives together with the response is only in the buffer of the TLS connection.
+// A TLS record that arrives together with the response is only in the buffer of the TLS connection, not in the socket.
 func TestExtraTLSRecordIsNotTheNextResponse(t *testing.T) {
 	t.Parallel()
 	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "server")
-	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
-	if err != nil {
-		t.Fatal(err)
-	}
+	pair := testutil.Must(tls.LoadX509KeyPair(certFile, keyFile))
 	near, far := net.Pipe()
 	upstream := tls.Server(&gathered{Conn: far}, &tls.Config{Certificates: []tls.Certificate{pair}})
-	roots, err := certfile.ReadRoots(certFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	client := tls.Client(near, &tls.Config{RootCAs: roots, ServerName: "server"})
-	var wg sync.WaitGroup
-	wg.Go(func() {
+	client := tls.Client(near, &tls.Config{RootCAs: testutil.Must(certfile.ReadRoots(certFile)), ServerName: "server"})
+
+	// The upstream sends the response and a surplus record in one packet.
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	defer near.Close()
+	serving.Go(func() {
 		defer upstream.Close()
-		for _, part := range []string{"ok", "more"} {
-			if _, err := upstream.Write([]byte(part)); err != nil {
+		for _, record := range []string{"ok", "more"} {
+			if _, err := io.WriteString(upstream, record); err != nil {
 				t.Error(err)
 			}
 		}
-		_, _ = upstream.Read(make([]byte, 1))
+		_, _ = upstream.Read(make([]byte, 1)) // sends both
 	})
-	c := newConn(client, near, newLifetime(near, 0))
-	c.usedBefore = true
-	if _, err := io.ReadFull(c, make([]byte, 2)); err != nil {
-		t.Fatal(err)
-	}
-	if c.prepare(time.Now().Add(time.Second), false) {
+
+	// The gateway reads only the response, and then wants to use the connection again.
+	pooled := newConn(client, near, newLifetime(near, 0))
+	pooled.usedBefore = true
+	testutil.Must(io.ReadFull(pooled, make([]byte, len("ok"))))
+
+	const mayBlock = false
+	if pooled.prepare(time.Now().Add(time.Second), mayBlock) {
 		t.Error("the connection counts as ready, but has an unexpected response")
 	}
-	_ = near.Close()
-	wg.Wait()
 }
 
 // An event stream keeps its buffer for hours. It must not get the large one that another upstream has needed for a
 // header.
 func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
 	t.Parallel()
+	// /N has a large header and a body of N bytes. /stream stays open.
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		size, err := strconv.Atoi(r.URL.Path[1:])
 		if err != nil {
@@ -91,6 +89,7 @@ func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
 	t.Cleanup(server.Close)
 	transport := NewHTTP1(optionsFor(server.Listener.Addr()))
 	defer transport.Close()
+
 	for _, bodySize := range []int{1, 2 * MaxBufferedBody} { // buffered and streamed
 		for range 10 { // a pool does not always return the buffer that it got last
 			var resp fasthttp.Response
@@ -103,6 +102,7 @@ func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
 			if len(body) != bodySize {
 				t.Fatalf("got %d bytes and %v, want %d", len(body), large.Err, bodySize)
 			}
+
 			stream := transport.RoundTrip(t.Context(), get("/stream"), &resp).Body
 			t.Cleanup(stream.Close)
 			if size := stream.(*http1Body).conn.reader.Size(); size != bufferSize {
@@ -118,37 +118,39 @@ func TestEventStreamsGetSmallBuffers(t *testing.T) {
 
 	type testCase struct {
 		header     string
-		firstBytes int
+		firstBytes int // of the body, which arrive together with the header
 		wantBuffer int
 	}
-	f := func(tc testCase) {
-		t.Run(testutil.CaseName(tc.header, tc.firstBytes), func(t *testing.T) {
+	f := func(test testCase) {
+		t.Run(testutil.CaseName(test.header, test.firstBytes), func(t *testing.T) {
 			t.Parallel()
-			first := strings.Repeat("a", tc.firstBytes)
+			first := strings.Repeat("a", test.firstBytes)
 			rest := strings.Repeat("b", 3*bufferSize)
 			near, far := net.Pipe()
 			go func() {
 				defer far.Close()
-				head := "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n" + tc.header + "\r\n"
+				head := "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n" + test.header + "\r\n"
 				_, _ = io.WriteString(far, head+first)
 				_, _ = io.WriteString(far, rest)
 			}()
 			defer near.Close()
-			c := &conn{Conn: near}
-			c.acquireReader()
+
+			upstream := &conn{Conn: near}
+			upstream.acquireReader()
 			var resp fasthttp.Response
-			body := new(http1).receive(c, &Request{Request: new(fasthttp.Request)}, &resp).Body
+			body := new(http1).receive(upstream, &Request{Request: new(fasthttp.Request)}, &resp).Body
+
 			if got, err := io.ReadAll(body); string(got) != first+rest || err != nil {
 				t.Errorf("got %d bytes and %v, want the %d that were sent", len(got), err, len(first+rest))
 			}
-			if got := c.reader.Size(); got != tc.wantBuffer {
-				t.Errorf("the buffer has %d bytes, want %d", got, tc.wantBuffer)
+			if got := upstream.reader.Size(); got != test.wantBuffer {
+				t.Errorf("the buffer has %d bytes, want %d", got, test.wantBuffer)
 			}
 		})
 	}
 
 	f(testCase{wantBuffer: streamBufferSize})
 	f(testCase{firstBytes: streamBufferSize, wantBuffer: streamBufferSize})
-	f(testCase{firstBytes: streamBufferSize + 1, wantBuffer: bufferSize})
-	f(testCase{header: "Trailer: X-Usage\r\n", wantBuffer: bufferSize})
+	f(testCase{firstBytes: streamBufferSize + 1, wantBuffer: bufferSize}) // they do not fit into the small one
+	f(testCase{header: "Trailer: X-Usage\r\n", wantBuffer: bufferSize})   // trailers need the large one
 }

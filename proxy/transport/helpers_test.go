@@ -13,6 +13,7 @@ import (
 // testTimeout only limits tests that would block.
 const testTimeout = testutil.Timeout
 
+// optionsFor returns the options of a transport to a server without TLS. Its connections have no random jitter.
 func optionsFor(addr net.Addr) Options {
 	log := zerolog.Nop()
 	o := SharedOptions(&log, nil, 64<<20)
@@ -27,6 +28,7 @@ func optionsFor(addr net.Addr) Options {
 	return o
 }
 
+// get returns a GET request whose timeouts are testTimeout.
 func get(path string) Request {
 	req := Request{Request: new(fasthttp.Request), Deadline: time.Now().Add(testTimeout), IdleTimeout: testTimeout}
 	req.SetRequestURI(path)

@@ -80,6 +80,7 @@ func TestSingleUseHTTP2ConnectionEndsWithReset(t *testing.T) {
 	options, ended := startServer(t, func(http.ResponseWriter, *http.Request) {})
 	req := get("/")
 	req.Header.Set("Authorization", "NTLM abc")
+
 	if result := NewHTTP2(options).RoundTrip(t.Context(), req, new(fasthttp.Response)); result.Status != http.StatusOK {
 		t.Fatalf("got %+v", result)
 	}
@@ -115,7 +116,9 @@ func TestFailedConnectionEndsWithReset(t *testing.T) {
 // The upstream may still be reading an upload that it has accepted.
 func TestFailedConnectionIsNotResetAfterAnUpload(t *testing.T) {
 	t.Parallel()
-	options, ended := startServer(t, func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) })
+	options, ended := startServer(t, func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+	})
 	transport := NewHTTP1(options).(*http1)
 	defer transport.Close()
 
@@ -137,6 +140,7 @@ func TestFailedConnectionIsNotResetAfterAnUpload(t *testing.T) {
 	}
 }
 
+// A request with Negotiate gets a connection of its own. If its client leaves, that connection must not stay open.
 func TestCancellationEndsSingleUseHTTP2Connection(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -148,11 +152,13 @@ func TestCancellationEndsSingleUseHTTP2Connection(t *testing.T) {
 	})
 	req := get("/")
 	req.Header.Set("Authorization", "Negotiate abc")
+
 	if result := NewHTTP2(options).RoundTrip(ctx, req, new(fasthttp.Response)); result.Outcome != FailedBeforeResponse {
 		t.Fatalf("got %+v, want a failure without a timeout", result)
 	}
-	<-wasReset
-	<-ended
+
+	testutil.Receive(t, "the handler has been canceled", wasReset)
+	_ = testutil.Receive(t, "the connection has ended", ended)
 }
 
 func TestHTTP2RequestIsNotSentIfClientLeavesWhileConnecting(t *testing.T) {
@@ -166,7 +172,9 @@ func TestHTTP2RequestIsNotSentIfClientLeavesWhileConnecting(t *testing.T) {
 	}
 	transport := NewHTTP2(options)
 	defer transport.Close()
+
 	result := transport.RoundTrip(ctx, get("/"), new(fasthttp.Response))
+
 	if result.WasSent() || !errors.Is(result.Err, context.Canceled) {
 		t.Errorf("got %+v, want a cancellation before anything is sent", result)
 	}
@@ -184,51 +192,60 @@ func TestResetStreamKeepsClientOnConnection(t *testing.T) {
 	})
 	transport := NewHTTP2(options).(*http2)
 	defer transport.Close()
-	for i, path := range []string{"/", "/stream"} {
-		if result := transport.RoundTrip(t.Context(), get(path), new(fasthttp.Response)); result.Body != nil {
-			if path == "/" {
-				_, _ = io.Copy(io.Discard, result.Body)
-			}
-			result.Body.Close()
-		}
-		if got := len((*transport.conns.Load())[0].requests); got != i {
-			t.Errorf("after %s, %d clients count, want %d", path, got, i)
-		}
+	countClients := func() int { return len((*transport.conns.Load())[0].requests) }
+
+	if body := transport.RoundTrip(t.Context(), get("/"), new(fasthttp.Response)).Body; body != nil {
+		_, _ = io.Copy(io.Discard, body)
+		body.Close()
+	}
+	if got := countClients(); got != 0 {
+		t.Errorf("after a complete response, %d clients count, want none", got)
+	}
+
+	// Closing a body before its end resets the stream.
+	transport.RoundTrip(t.Context(), get("/stream"), new(fasthttp.Response)).Body.Close()
+	if got := countClients(); got != 1 {
+		t.Errorf("after a reset, %d clients count, want 1", got)
 	}
 }
 
-// A client gets a limited share of a shared connection, and more if it is the only user.
+// Uploads or many streams of one client could harm the others, so they need a connection that is not shared.
 func TestClientsShareHTTP2Connection(t *testing.T) {
 	t.Parallel()
-	a := netip.MustParseAddr("192.0.2.1")
-	b := netip.MustParseAddr("192.0.2.2")
-	c := &http2Conn{requests: map[netip.Addr]int{}}
+	alice := netip.MustParseAddr("192.0.2.1")
+	bob := netip.MustParseAddr("192.0.2.2")
+	conn := &http2Conn{requests: map[netip.Addr]int{}}
 
 	type step struct {
 		client   netip.Addr
 		isUpload bool
-		want     bool
+		want     bool // the request may use this connection
 	}
-	join := func(tc step) {
+	join := func(step step) {
 		t.Helper()
-		if got := c.join(tc.client, tc.isUpload); got != tc.want {
-			t.Errorf("%v with %v: got %v, want %v", tc.client, c.requests, got, tc.want)
+		if got := conn.join(step.client, step.isUpload); got != step.want {
+			t.Errorf("%v with %v: got %v, want %v", step.client, conn.requests, got, step.want)
 		}
 	}
 
-	join(step{client: a, want: true})
-	join(step{client: b, want: true})
-	join(step{client: b, isUpload: true, want: false}) // a body
+	// While Alice is there, Bob gets no upload, and at most maxStreamsPerClient streams.
+	join(step{client: alice, want: true})
+	join(step{client: bob, want: true})
+	join(step{client: bob, isUpload: true, want: false})
 	for range maxStreamsPerClient - 1 {
-		join(step{client: b, want: true})
+		join(step{client: bob, want: true})
 	}
-	join(step{client: b, want: false})
-	c.leave(a)
-	join(step{client: b, isUpload: true, want: true}) // it is alone now
-	join(step{client: a, want: false})
+	join(step{client: bob, want: false})
+
+	// Alone, he may upload, which reserves the connection for him.
+	conn.leave(alice)
+	join(step{client: bob, isUpload: true, want: true})
+	join(step{client: alice, want: false})
+
+	// When his streams and his upload have ended, it is shared again.
 	for range maxStreamsPerClient + 1 {
-		c.leave(b)
+		conn.leave(bob)
 	}
-	join(step{client: a, want: true}) // nobody uses it
-	join(step{client: b, isUpload: true, want: false})
+	join(step{client: alice, want: true})
+	join(step{client: bob, isUpload: true, want: false})
 }

@@ -14,15 +14,18 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// A body that is kept for retries can be larger than the socket buffers and the flow control window.
+// A body that is kept for retries can be larger than the socket buffers and the flow control window. While it is
+// being written, an early response, a timeout or a disconnect must still end the round trip.
 func TestLargeBufferedBody(t *testing.T) {
 	t.Parallel()
-	body := bytes.Repeat([]byte("0123456789"), 2<<20)
+	body := bytes.Repeat([]byte("0123456789"), 2<<20) // 20 MiB
 	for name, newTransport := range map[string]func(Options) Transport{"HTTP1": NewHTTP1, "HTTP2": NewHTTP2} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			ctx, leave := context.WithCancel(t.Context())
 			defer leave()
+
+			// Only /read reads the body. /reject responds without it, /leave makes the client leave, and /hang waits.
 			server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				switch r.URL.Path {
 				case "/read":
@@ -38,6 +41,7 @@ func TestLargeBufferedBody(t *testing.T) {
 				}
 				<-t.Context().Done() // it neither reads nor closes
 			}))
+
 			server.Config.Protocols = new(http.Protocols)
 			server.Config.Protocols.SetHTTP1(true)
 			server.Config.Protocols.SetUnencryptedHTTP2(true)
@@ -56,22 +60,24 @@ func TestLargeBufferedBody(t *testing.T) {
 				wantOutcome Outcome
 				wantStatus  int
 			}
-			f := func(tc testCase) {
+			f := func(test testCase) {
 				t.Helper()
-				t.Run(testutil.CaseName(tc.path), func(t *testing.T) {
+				t.Run(testutil.CaseName(test.path), func(t *testing.T) {
 					t.Helper()
 					began := time.Now()
-					req.SetRequestURI(tc.path)
-					req.Deadline = began.Add(tc.timeout)
+					req.SetRequestURI(test.path)
+					req.Deadline = began.Add(test.timeout)
+
 					got := transport.RoundTrip(ctx, req, new(fasthttp.Response))
 					if got.Body != nil {
 						got.Body.Close()
 					}
-					took := time.Since(began)
-					if got.Outcome != tc.wantOutcome || got.Status != tc.wantStatus ||
-						got.Inconclusive || took >= testTimeout {
-						t.Errorf("%s: got %+v after %v, want %v with status %d",
-							tc.path, got, took, tc.wantOutcome, tc.wantStatus)
+
+					if took := time.Since(began); took >= testTimeout {
+						t.Errorf("the round trip took %v", took)
+					}
+					if got.Outcome != test.wantOutcome || got.Status != test.wantStatus || got.Inconclusive {
+						t.Errorf("got %+v, want a conclusive %v with status %d", got, test.wantOutcome, test.wantStatus)
 					}
 				})
 			}

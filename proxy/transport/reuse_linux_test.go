@@ -21,6 +21,8 @@ import (
 const (
 	switching = "HTTP/1.1 101 Switching Protocols\r\n\r\n"
 	refusal   = "HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n"
+
+	noKeptPorts = 0
 )
 
 // exchange sends req to an upstream that reads only its header, and returns the upstream's end of the connection. If
@@ -49,6 +51,7 @@ func exchange(t *testing.T, req Request, answer string, keptPorts int32) (result
 	return <-results, upstream
 }
 
+// handshake returns the request that opens a WebSocket.
 func handshake() Request {
 	req := get("/chat")
 	req.Upgrade = true
@@ -67,7 +70,8 @@ func waitForFreePort(t *testing.T, upstream net.Conn) {
 	})
 }
 
-// Node.js exits if such a socket has an error, and the application has no listener for it.
+// Node.js exits if the socket of a WebSocket has an error, and the application has no listener for it. So however a
+// WebSocket ends, the upstream must read no reset. In a flood, freeing the local port comes before its last write.
 func TestUpstreamOfAWebSocketGetsANormalEnd(t *testing.T) {
 	t.Parallel()
 	closeClient := func(tunnel *Tunnel) {
@@ -75,12 +79,13 @@ func TestUpstreamOfAWebSocketGetsANormalEnd(t *testing.T) {
 		go tunnel.Run(closedByPeer{client})
 	}
 
-	for name, c := range map[string]struct {
-		answer    string
-		end       func(*Tunnel)
-		keptPorts int32
+	for name, test := range map[string]struct {
+		answer    string        // to the handshake; without one, the client gives up
+		end       func(*Tunnel) // ends an open WebSocket
+		keptPorts int32         // already in TIME_WAIT; maxTimeWait of them are a flood
 
-		canWrite, freesPort bool
+		canWrite  bool // the upstream must be able to write once more
+		freesPort bool // the local port must not stay in TIME_WAIT
 	}{
 		"refused":                {answer: refusal, freesPort: true},
 		"refused with a surplus": {answer: refusal + strings.Repeat("x", 20_000)},
@@ -93,21 +98,21 @@ func TestUpstreamOfAWebSocketGetsANormalEnd(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			result, upstream := exchange(t, handshake(), c.answer, c.keptPorts)
-			if c.end != nil {
-				c.end(result.Tunnel)
+			result, upstream := exchange(t, handshake(), test.answer, test.keptPorts)
+			if test.end != nil {
+				test.end(result.Tunnel)
 			}
 
 			if _, err := io.Copy(io.Discard, upstream); err != nil {
 				t.Errorf("the upstream has read %v, want a normal end", err)
 			}
-			if c.canWrite {
+			if test.canWrite {
 				time.Sleep(100 * time.Millisecond) // a reset would follow the delayed ACK
 				if _, err := fmt.Fprint(upstream, refusal); err != nil {
 					t.Errorf("the upstream cannot write once more: %v", err)
 				}
 			}
-			if c.freesPort {
+			if test.freesPort {
 				_ = upstream.Close()
 				waitForFreePort(t, upstream)
 			}
@@ -121,9 +126,10 @@ type closedByPeer struct{ net.Conn }
 func (closedByPeer) Read([]byte) (int, error)    { return 0, io.EOF }
 func (closedByPeer) Write(p []byte) (int, error) { return len(p), nil }
 
+// If an upstream does not read, the kernel would keep the data and the local port of a closed WebSocket for minutes.
 func TestUnsentDataOfAClosedWebSocketIsDropped(t *testing.T) {
 	t.Parallel()
-	result, upstream := exchange(t, handshake(), switching, 0)
+	result, upstream := exchange(t, handshake(), switching, noKeptPorts)
 
 	// The kernel takes this much, although the upstream does not read.
 	testutil.Must(result.Tunnel.upstream.Write(make([]byte, 400_000)))
@@ -131,7 +137,8 @@ func TestUnsentDataOfAClosedWebSocketIsDropped(t *testing.T) {
 	waitForFreePort(t, upstream)
 }
 
-// The connection cannot be reused, but a reset would make the client's successful upload incomplete.
+// The upstream accepts an upload before it has read it. After Negotiate the connection cannot be reused, but a reset
+// would discard the rest of the body.
 func TestAcceptedUploadIsNotCutOff(t *testing.T) {
 	t.Parallel()
 	req := get("/")
@@ -139,20 +146,22 @@ func TestAcceptedUploadIsNotCutOff(t *testing.T) {
 	req.Header.Set("Authorization", "Negotiate a")
 	req.SetBodyString(strings.Repeat("x", 40_000) + "end")
 
-	_, upstream := exchange(t, req, "HTTP/1.1 204 No Content\r\n\r\n", 0)
+	_, upstream := exchange(t, req, "HTTP/1.1 204 No Content\r\n\r\n", noKeptPorts)
+
 	if rest, err := io.ReadAll(upstream); err != nil || !strings.HasSuffix(string(rest), "end") {
 		t.Errorf("the upstream has read %d more bytes and %v, want the whole body", len(rest), err)
 	}
 }
 
+// A WebSocket that ends normally keeps its local port for a minute (TIME_WAIT), so only maxTimeWait may do that.
 func TestKeptPortsAreLimitedPerMinute(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var transport http1
-		for range 2 {
+		for range 2 { // the ports are free again in the second round
 			for i := range maxTimeWait + 10 {
-				if got := transport.reservePort(); got != (i < maxTimeWait) {
-					t.Fatalf("port %d was reserved: %v", i, got)
+				if got, want := transport.reservePort(), i < maxTimeWait; got != want {
+					t.Fatalf("port %d was reserved: %t, want %t", i, got, want)
 				}
 			}
 			time.Sleep(timeWait + time.Second)
