@@ -6,6 +6,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// A pattern matches the whole value in any case. A * at its beginning or end stands for any text.
 func TestConditionMatches(t *testing.T) {
 	t.Parallel()
 	f := func(pattern, value string, want bool) {
@@ -13,10 +14,11 @@ func TestConditionMatches(t *testing.T) {
 		t.Run(testutil.CaseName(pattern, value), func(t *testing.T) {
 			t.Helper()
 			if got := (Condition{Value: pattern}).Matches([]byte(value)); got != want {
-				t.Errorf("%q and %q: got %t", pattern, value, got)
+				t.Errorf("%q and %q: got %t, want %t", pattern, value, got, want)
 			}
 		})
 	}
+
 	f("websocket", "WebSocket", true)
 	f("web", "websocket", false)
 	f("socket", "websocket", false)
@@ -31,6 +33,8 @@ func TestConditionMatches(t *testing.T) {
 	f("*+json*", "application/json", false)
 }
 
+// The condition is service="w s". It holds for every query in which some server could find that parameter: in any case,
+// escaped, repeated, or after a semicolon.
 func TestConditionMatchesQuery(t *testing.T) {
 	t.Parallel()
 	for query, want := range map[string]bool{
@@ -49,7 +53,7 @@ func TestConditionMatchesQuery(t *testing.T) {
 	} {
 		t.Run(testutil.CaseName(query), func(t *testing.T) {
 			if got := (Condition{IsQuery: true, Name: "service", Value: "w s"}).MatchesQuery(query); got != want {
-				t.Errorf("%s: got %t", query, got)
+				t.Errorf("%s: got %t, want %t", query, got, want)
 			}
 		})
 	}

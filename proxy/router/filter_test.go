@@ -9,6 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// The most specific pattern wins, whatever the order of the routes. The cases map a path to that pattern.
 func TestSegmentPatternsInAnyOrder(t *testing.T) {
 	t.Parallel()
 	patterns := []string{
@@ -21,7 +22,8 @@ func TestSegmentPatternsInAnyOrder(t *testing.T) {
 		for _, p := range patterns {
 			routes = append(routes, Match{Paths: paths(p), Methods: []string{"GET"}})
 		}
-		r := mustNew(t, routes)
+		router := mustNew(t, routes)
+
 		cases := map[string]string{
 			"/123":           "/123",
 			"/124":           "/12*",
@@ -50,7 +52,7 @@ func TestSegmentPatternsInAnyOrder(t *testing.T) {
 		for _, path := range slices.Sorted(maps.Keys(cases)) {
 			t.Run(testutil.CaseName(order, path), func(t *testing.T) {
 				want := cases[path]
-				if got, err := r.Match("HEAD", "", path); err != nil || patterns[got] != want {
+				if got, err := router.Match("HEAD", "", path); err != nil || patterns[got] != want {
 					t.Errorf("%s: got route %d of %q and %v, want %s", path, got, patterns, err, want)
 				}
 			})
@@ -58,6 +60,8 @@ func TestSegmentPatternsInAnyOrder(t *testing.T) {
 	}
 }
 
+// Two routes conflict if some request matches both and neither is more specific. The error gives such a path, with 0
+// for each wildcard.
 func TestTiesOfSegmentPatterns(t *testing.T) {
 	t.Parallel()
 	f := func(a, b Match, want string) {
@@ -73,17 +77,22 @@ func TestTiesOfSegmentPatterns(t *testing.T) {
 		})
 	}
 	path := func(list ...string) Match { return Match{Paths: list} }
+
 	f(path("/a*"), path("/*b"), "because both match /a0b")
 	f(path("/x/:id/ab*/*"), path("/x/*/a*c/d"), "because both match /x/0/ab0c/d")
 	f(path("/a*"), path("/a*"), "must differ from the path of routes[0]")
 	f(path("/:a(digits)"), path("/:b(digits)"), "must differ from the path of routes[0]")
 	f(path("/x", "/y"), path("/z", "/y"), "routes[1].path[1]: must differ from the path of routes[0]")
+
+	// No request matches both, or one pattern is more specific.
 	f(path("/a*"), path("/b*"), "")
 	f(path("/a*"), path("/*bc"), "")
 	f(path("/a*/x"), path("/*b/y"), "")
 	f(path("/a*"), path("/*b/y"), "")
 	f(path("/x/a*"), path("/:id/*b"), "")
 	f(path("/a*", "/*b"), path("/c/d"), "")
+
+	// The patterns tie, so it depends on their methods and hosts.
 	f(Match{Paths: paths("/a*"), Methods: []string{"GET"}}, Match{Paths: paths("/*b"), Methods: []string{"PUT"}}, "")
 	f(Match{Paths: paths("/a*"), Methods: []string{"GET"}}, path("/*b"), "because both match")
 	f(Match{Paths: paths("/a*"), Hosts: []string{"h"}}, path("/*b"), "")
@@ -91,6 +100,7 @@ func TestTiesOfSegmentPatterns(t *testing.T) {
 		"because both match")
 }
 
+// Braces, ** and regular expressions would silently match nothing here, so each gets an error of its own.
 func TestPatternsOfOtherProxiesGetAdvice(t *testing.T) {
 	t.Parallel()
 	cases := map[string]error{
@@ -118,6 +128,8 @@ func TestPatternsOfOtherProxiesGetAdvice(t *testing.T) {
 	}
 }
 
+// A path is ambiguous if an upstream that ignores case, extra slashes or ";x", or that decodes again, could take it for
+// the path of another route than the one that it matches exactly.
 func TestLenientRouterKnowsSegmentPatterns(t *testing.T) {
 	t.Parallel()
 	routes := []Match{
@@ -135,7 +147,7 @@ func TestLenientRouterKnowsSegmentPatterns(t *testing.T) {
 	strict := mustNew(t, routes)
 	lenient := NewLenient(routes)
 
-	cases := map[string]bool{
+	wantAmbiguous := map[string]bool{
 		"/EYJx":              true,
 		"/eyJx/":             true,
 		"//eyJx":             true,
@@ -157,9 +169,9 @@ func TestLenientRouterKnowsSegmentPatterns(t *testing.T) {
 		"/files/A%20b.css":   false,
 		"/both/":             false,
 	}
-	for _, path := range slices.Sorted(maps.Keys(cases)) {
+	for _, path := range slices.Sorted(maps.Keys(wantAmbiguous)) {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			want := cases[path]
+			want := wantAmbiguous[path]
 			route, _ := strict.Match("GET", "", path)
 			if got := isAmbiguous(lenient, path, isRoute(route)); got != want {
 				t.Errorf("%s: ambiguous is %t, want %t", path, got, want)

@@ -10,6 +10,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// Upstreams may ignore case, extra slashes and ";x", or decode a path again. Each case names the other route that such
+// an upstream could take the path for, whose protection the request would bypass.
 func TestLenientRouter(t *testing.T) {
 	t.Parallel()
 	routes := []Match{
@@ -25,12 +27,11 @@ func TestLenientRouter(t *testing.T) {
 		{Paths: paths("/users/:id")},                       // 9
 		{Paths: paths("/users/:id/*")},                     // 10
 	}
-	strict, err := New(routes)
-	if err != nil {
-		t.Fatal(err)
-	}
+	strict := mustNew(t, routes)
 	lenient := NewLenient(routes)
-	f := func(path string, want int) { // -1: there is no other route
+
+	const none, admin = -1, 1
+	f := func(path string, want int) {
 		t.Helper()
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
 			t.Helper()
@@ -38,7 +39,8 @@ func TestLenientRouter(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			got := -1
+
+			got := none
 			ambiguous := isAmbiguous(lenient, path, func(miss NearMiss) bool {
 				isSame := miss.Route == route || SameLocation(routes[route].Paths[0], miss.Pattern)
 				if !isSame {
@@ -46,62 +48,82 @@ func TestLenientRouter(t *testing.T) {
 				}
 				return isSame
 			})
-			if got != want || ambiguous != (want >= 0) {
+
+			if got != want || ambiguous != (want != none) {
 				t.Errorf("%s: got route %d and ambiguous %v, want %d", path, got, ambiguous, want)
 			}
 		})
 	}
-	f("//admin/x", 1)
-	f("/x//admin", -1)
-	f("/.//admin/x", 1)
-	f("//x/admin/y", 1) // new URL(request.url, base) in Node.js reads x as the host
-	f("///x:80/admin%2Fy", 1)
-	f("/%5Cx/admin/y", 1)
-	f("//x/a/admin", -1)
-	f("/admin%2Fx", 1)
-	f("/admin%5Cx", 1)
-	f("/group%2Fproject", -1)
-	f("/a//b%09%5Cc%2F", -1)
-	f("/%2F%61%2564min/x", 1) // some servers decode once, others twice
-	f("/admin;/x", 1)
-	f("/admin;a=b/x", 1)
-	f("/ADMIN/x", 1)
-	f("/%252e%252e/admin/x", 1)
-	f("/x%252F..%252Fadmin", 1)
-	f("/x%255C..%255Cadmin", 1)
-	f("/%2561dmin", 1)
-	f("/%2561dmin/%25zz", 1) // some servers decode only the valid escapes
+
+	f("//admin/x", admin)
+	f("/x//admin", none)
+	f("/.//admin/x", admin)
+	f("//x/admin/y", admin) // new URL(request.url, base) in Node.js reads x as the host
+	f("///x:80/admin%2Fy", admin)
+	f("/%5Cx/admin/y", admin)
+	f("//x/a/admin", none)
+	f("/admin%2Fx", admin)
+	f("/admin%5Cx", admin)
+	f("/group%2Fproject", none)
+	f("/a//b%09%5Cc%2F", none)
+	f("/%2F%61%2564min/x", admin) // some servers decode once, others twice
+	f("/admin;/x", admin)
+	f("/admin;a=b/x", admin)
+	f("/ADMIN/x", admin)
+	f("/%252e%252e/admin/x", admin)
+	f("/x%252F..%252Fadmin", admin)
+	f("/x%255C..%255Cadmin", admin)
+	f("/%2561dmin", admin)
+	f("/%2561dmin/%25zz", admin) // some servers decode only the valid escapes
+
 	f("/api/7", 2)
 	f("/exact/", 5)
 	f("/EXACT/", 5)
 	f("/slash", 6)
-	f("/exact", -1)
-	f("/slash/", -1)
-	f("/moved/", -1) // "/moved" often redirects to it
-	f("/users/1/", -1)
-	f("/users/1", -1)
-	f("/admin/", -1)
-	f("/admin/x", -1)
-	f("/admin/X;a=b", -1)
-	f("/API/AbC", -1)
-	f("/caf%C3%A9/X", -1)
-	f("/users/AbC%20D;v=1/", -1)
-	f("/ONLY", -1) // no route for GET there
-	f("/100%25", -1)
-	f("/", -1)
 
+	// These stay within the route that they match exactly.
+	f("/exact", none)
+	f("/slash/", none)
+	f("/moved/", none) // "/moved" often redirects to it
+	f("/users/1/", none)
+	f("/users/1", none)
+	f("/admin/", none)
+	f("/admin/x", none)
+	f("/admin/X;a=b", none)
+	f("/API/AbC", none)
+	f("/caf%C3%A9/X", none)
+	f("/users/AbC%20D;v=1/", none)
+	f("/ONLY", none) // no route for GET there
+	f("/100%25", none)
+	f("/", none)
+}
+
+// If two routes differ only in their case or their last slash, the upstream evidently tells them apart.
+func TestLenientRouterRespectsDifferencesThatRoutesRelyOn(t *testing.T) {
+	t.Parallel()
 	sensitive := NewLenient([]Match{{Paths: paths("/a")}, {Paths: paths("/A")}})
 	if isAmbiguous(sensitive, "/A", isRoute(1)) {
 		t.Error("the case is ignored, but two routes differ only in their case")
 	}
+
 	sensitive = NewLenient([]Match{{Paths: paths("/a")}, {Paths: paths("/a/")}})
 	if isAmbiguous(sensitive, "/a/", isRoute(1)) {
 		t.Error("the slash is ignored, but two routes differ only in it")
 	}
+}
+
+// An upstream that gets //x/admin/y, without the prefix /shop, may read x as a host and /admin/y as the path.
+func TestDoubleSlashAfterAPrefixIsAmbiguous(t *testing.T) {
+	t.Parallel()
 	stripped := NewLenient([]Match{{Paths: paths("/shop/*")}, {Paths: paths("/shop/admin/*")}})
 	if !isAmbiguous(stripped, "/shop//x/admin/y", isRoute(0)) {
 		t.Error("without the prefix, a server reads x as the host")
 	}
+}
+
+// An upstream may read /users/1/orders, which no route exposes.
+func TestEscapedSlashThatLeavesAllRoutesIsAmbiguous(t *testing.T) {
+	t.Parallel()
 	one := NewLenient([]Match{{Paths: paths("/users/:id")}})
 	if !isAmbiguous(one, "/users/1%2Forders", isRoute(0)) {
 		t.Error("a path can lead to something that no route is meant for")
@@ -115,11 +137,10 @@ func FuzzIsAmbiguous(f *testing.F) {
 	f.Add("/a%25;/%2")
 	f.Add("/.%2F/%2561dmin//x")
 	f.Add("/%2561dmin/%25zz")
-	routes := []Match{{Paths: paths("/*")}, {Paths: paths("/admin/*")}}
-	strict, err := New(routes)
-	if err != nil {
-		f.Fatal(err)
-	}
+
+	const admin = 1
+	routes := []Match{{Paths: paths("/*")}, admin: {Paths: paths("/admin/*")}}
+	strict := mustNew(f, routes)
 	lenient := NewLenient(routes)
 	escapes := regexp.MustCompile("%[0-9A-Fa-f]{2}")
 	f.Fuzz(func(t *testing.T, raw string) {
@@ -128,9 +149,11 @@ func FuzzIsAmbiguous(f *testing.F) {
 			return
 		}
 		route, err := strict.Match("GET", "", canonical)
-		if err != nil || route == 1 || isAmbiguous(lenient, canonical, isRoute(route)) {
-			return
+		if err != nil || route == admin || isAmbiguous(lenient, canonical, isRoute(route)) {
+			return // the request is rejected, or gets the protection of /admin
 		}
+
+		// However often a server decodes the path, it must not arrive at /admin.
 		decoded := canonical
 		for range maxDecodings + 1 {
 			if reading := path.Clean(decoded); reading == "/admin" || strings.HasPrefix(reading, "/admin/") {
@@ -144,16 +167,19 @@ func FuzzIsAmbiguous(f *testing.F) {
 	})
 }
 
+// The check tries each way to read a path. If that is too much work, it gives up and calls the path ambiguous. Long but
+// ordinary paths must stay below that limit.
 func TestReadingsAreBounded(t *testing.T) {
 	t.Parallel()
 	lenient := NewLenient([]Match{{Paths: paths("/*")}})
-	f := func(name, path string, want bool) {
+	f := func(name, path string, wantAmbiguous bool) {
 		t.Run(name, func(t *testing.T) {
-			if got := isAmbiguous(lenient, path, isRoute(0)); got != want {
-				t.Errorf("ambiguous is %t, want %t", got, want)
+			if got := isAmbiguous(lenient, path, isRoute(0)); got != wantAmbiguous {
+				t.Errorf("ambiguous is %t, want %t", got, wantAmbiguous)
 			}
 		})
 	}
+
 	f("many backslashes", "/"+strings.Repeat("%5C", 200), true)
 	f("many readings of a long path", "//%25252541/"+strings.Repeat("%7C", 1000), true)
 	f("many plain segments", strings.Repeat("/a", 4000), false)

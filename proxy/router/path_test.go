@@ -8,6 +8,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// Escapes of unreserved characters are decoded, other escapes get upper case, and unsafe bytes are escaped. Slashes and
+// dots stay as they are.
 func TestCanonicalPath(t *testing.T) {
 	t.Parallel()
 	f := func(raw, want string) {
@@ -20,6 +22,7 @@ func TestCanonicalPath(t *testing.T) {
 			}
 		})
 	}
+
 	f("/", "/")
 	f("/api/users/", "/api/users/")
 	f("/%61dmin/%7Ex", "/admin/~x")
@@ -32,6 +35,7 @@ func TestCanonicalPath(t *testing.T) {
 	f("/a\\b", "/a%5Cb")
 }
 
+// A path is rejected if it is malformed, or if some server could read a segment of it as "..".
 func TestCanonicalPathErrors(t *testing.T) {
 	t.Parallel()
 	f := func(raw string) {
@@ -43,9 +47,11 @@ func TestCanonicalPathErrors(t *testing.T) {
 			}
 		})
 	}
+
 	f("")
 	f("*")
 	f("admin")
+
 	f("/x/../admin/x")
 	f("/x/..")
 	f("/x/%2e%2e/admin")
@@ -55,6 +61,7 @@ func TestCanonicalPathErrors(t *testing.T) {
 	f("/x%5C%2e%2e/admin")
 	f("/x\\..\\admin")
 	f("/x/..%3B/admin")
+
 	f("/admin%00")
 	f("/admin\x00")
 	f("/a\nb")
@@ -69,10 +76,11 @@ func TestCanonicalPathErrors(t *testing.T) {
 func TestCanonicalPathAllocatesOnlyTheResult(t *testing.T) {
 	raw := []byte("/api/users/12345")
 	if n := testing.AllocsPerRun(100, func() { _, _ = CanonicalPath(raw) }); n != 1 {
-		t.Errorf("%v allocations", n)
+		t.Errorf("%v allocations, want 1", n)
 	}
 }
 
+// A path is either rejected, or its canonical form is stable and has neither a ".." segment nor a dangerous character.
 func FuzzCanonicalPath(f *testing.F) {
 	for _, seed := range []string{"/", "/a/b", "/%2e%2e/x", "/a%41%2F", "//", "/..;/x", "/\xff{", "/%25%32%65"} {
 		f.Add([]byte(seed))
@@ -85,10 +93,12 @@ func FuzzCanonicalPath(f *testing.F) {
 			}
 			return
 		}
+
 		twice, err := CanonicalPath([]byte(once))
 		if err != nil || twice != once {
 			t.Fatalf("not idempotent: %q, then %q, %v", once, twice, err)
 		}
+
 		for _, bad := range []string{"/../", "%2F../", "\\", "%00", "\n", " ", "?", "#"} {
 			if strings.Contains(strings.TrimSuffix(once, "/")+"/", bad) {
 				t.Fatalf("%q contains %q", once, bad)

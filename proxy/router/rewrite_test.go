@@ -7,6 +7,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// The template gets the values of the pattern's parameters, and the rest of the path in place of its last *.
 func TestRewrite(t *testing.T) {
 	t.Parallel()
 
@@ -16,17 +17,17 @@ func TestRewrite(t *testing.T) {
 		path     string
 		want     string
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.pattern, tc.template, tc.path), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.pattern, test.template, test.path), func(t *testing.T) {
 			t.Helper()
-			r, err := NewRewrite(tc.pattern, tc.template)
+			rewrite, err := NewRewrite(test.pattern, test.template)
 			if err != nil {
-				t.Errorf("%s to %s: %v", tc.pattern, tc.template, err)
+				t.Errorf("%s to %s: %v", test.pattern, test.template, err)
 				return
 			}
-			if got := r.Apply(tc.path); got != tc.want {
-				t.Errorf("%s to %s: %s becomes %s, want %s", tc.pattern, tc.template, tc.path, got, tc.want)
+			if got := rewrite.Apply(test.path); got != test.want {
+				t.Errorf("%s to %s: %s becomes %s, want %s", test.pattern, test.template, test.path, got, test.want)
 			}
 		})
 	}
@@ -59,13 +60,13 @@ func TestRewriteErrors(t *testing.T) {
 		template string
 		wantErr  string
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.pattern, tc.wantErr), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.pattern, test.wantErr), func(t *testing.T) {
 			t.Helper()
-			_, err := NewRewrite(tc.pattern, tc.template)
-			if err == nil || !strings.HasPrefix(err.Error(), "rewrite: "+tc.wantErr) {
-				t.Errorf("%s to %s: got %v, want %q", tc.pattern, tc.template, err, tc.wantErr)
+			_, err := NewRewrite(test.pattern, test.template)
+			if err == nil || !strings.HasPrefix(err.Error(), "rewrite: "+test.wantErr) {
+				t.Errorf("%s to %s: got %v, want %q", test.pattern, test.template, err, test.wantErr)
 			}
 		})
 	}
@@ -87,6 +88,7 @@ func FuzzRewrite(f *testing.F) {
 	router := mustNew(f, []Match{{Paths: paths("/a/:x/*")}})
 	f.Add("/a/1")
 	f.Add("/a/%3b/..x/")
+
 	f.Fuzz(func(t *testing.T, raw string) {
 		path, err := CanonicalPath([]byte(raw))
 		if err != nil {
@@ -95,7 +97,9 @@ func FuzzRewrite(f *testing.F) {
 		if _, err := router.Match("GET", "", path); err != nil {
 			return
 		}
+
 		out := r.Apply(path)
+
 		if again, err := CanonicalPath([]byte(out)); err != nil || again != out || !strings.HasPrefix(out, "/b/") {
 			t.Fatalf("%s became %s: %v", path, out, err)
 		}

@@ -14,7 +14,7 @@ const noMatch = -1
 
 // matchCase is a request with the expected result of Router.Match.
 type matchCase struct {
-	request   string
+	request   string // such as "GET /path" or "GET host/path"
 	wantRoute int    // the index of the route, or noMatch
 	wantAllow string // with noMatch, the allowed methods, or "" for ErrNoRoute
 }
@@ -41,10 +41,12 @@ func checkMatch(t *testing.T, r *Router, request string, want int, allow string)
 	}
 }
 
+// The most specific path that allows the method wins, and a route for GET also takes HEAD. A route without methods
+// takes all but CONNECT and TRACE. If only the method is wrong, the error lists what all matching routes allow.
 func TestRouterMatch(t *testing.T) {
 	t.Parallel()
 	get := []string{"GET"}
-	r := mustNew(t, []Match{
+	router := mustNew(t, []Match{
 		{Paths: paths("/api/*"), Methods: []string{"POST"}},                 // 0
 		{Paths: paths("/api/users/*"), Methods: get},                        // 1
 		{Paths: paths("/api/users/me"), Methods: []string{"GET", "DELETE"}}, // 2
@@ -56,11 +58,11 @@ func TestRouterMatch(t *testing.T) {
 		{Paths: paths("/traced"), Methods: []string{"TRACE", "CONNECT"}},    // 8
 	})
 
-	f := func(tc matchCase) {
+	f := func(test matchCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.request), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.request), func(t *testing.T) {
 			t.Helper()
-			checkMatch(t, r, tc.request, tc.wantRoute, tc.wantAllow)
+			checkMatch(t, router, test.request, test.wantRoute, test.wantAllow)
 		})
 	}
 
@@ -93,9 +95,10 @@ func TestRouterMatch(t *testing.T) {
 	f(matchCase{request: "GET /apix", wantRoute: noMatch})
 }
 
+// :name and an inner * match one segment. From left to right, a literal beats a parameter, which beats a final *.
 func TestRouterParameters(t *testing.T) {
 	t.Parallel()
-	r := mustNew(t, []Match{
+	router := mustNew(t, []Match{
 		{Paths: paths("/users/:id")},                         // 0
 		{Paths: paths("/users/me")},                          // 1
 		{Paths: paths("/users/:id/orders/*")},                // 2
@@ -112,11 +115,11 @@ func TestRouterParameters(t *testing.T) {
 		{Paths: paths("/users/:other"), Methods: nil, Hosts: []string{"h"}}, // 11
 	})
 
-	f := func(tc matchCase) {
+	f := func(test matchCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.request), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.request), func(t *testing.T) {
 			t.Helper()
-			checkMatch(t, r, tc.request, tc.wantRoute, tc.wantAllow)
+			checkMatch(t, router, test.request, test.wantRoute, test.wantAllow)
 		})
 	}
 
@@ -147,9 +150,11 @@ func TestRouterParameters(t *testing.T) {
 	f(matchCase{request: "GET h/users/7", wantRoute: 11})
 }
 
+// An exact host beats a wildcard, a longer wildcard beats a shorter one, and routes without hosts come last. The case,
+// the port and a final dot do not matter.
 func TestRouterHosts(t *testing.T) {
 	t.Parallel()
-	r := mustNew(t, []Match{
+	router := mustNew(t, []Match{
 		{Paths: paths("/x"), Hosts: []string{"api.example.com", "API2.example.com"}}, // 0
 		{Paths: paths("/x"), Hosts: []string{"*.example.com"}},                       // 1
 		{Paths: paths("/x"), Hosts: []string{"*.deep.example.com"}},                  // 2
@@ -159,11 +164,11 @@ func TestRouterHosts(t *testing.T) {
 		{Paths: paths("/v6"), Hosts: []string{"[2001:db8::1]"}},                            // 6
 	})
 
-	f := func(tc matchCase) {
+	f := func(test matchCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.request), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.request), func(t *testing.T) {
 			t.Helper()
-			checkMatch(t, r, tc.request, tc.wantRoute, tc.wantAllow)
+			checkMatch(t, router, test.request, test.wantRoute, test.wantAllow)
 		})
 	}
 
@@ -187,19 +192,19 @@ func TestRouterHosts(t *testing.T) {
 	f(matchCase{request: "GET [2001:db8::1/v6", wantRoute: noMatch})
 }
 
-func TestRouterRootWildcard(t *testing.T) {
+func TestRootWildcardMatchesEveryPath(t *testing.T) {
 	t.Parallel()
-	r := mustNew(t, []Match{{Paths: paths("/*")}})
+	router := mustNew(t, []Match{{Paths: paths("/*")}})
 	for _, path := range []string{"/", "/a", "/a/b/"} {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			if got, err := r.Match("GET", "any.host", path); got != 0 || err != nil {
-				t.Errorf("%s: %d, %v", path, got, err)
+			if got, err := router.Match("GET", "any.host", path); got != 0 || err != nil {
+				t.Errorf("%s: got %d, %v, want route 0", path, got, err)
 			}
 		})
 	}
 }
 
-func TestRouterErrors(t *testing.T) {
+func TestInvalidOrConflictingRoutesAreRejected(t *testing.T) {
 	t.Parallel()
 	f := func(want string, routes ...Match) {
 		t.Helper()
@@ -212,6 +217,8 @@ func TestRouterErrors(t *testing.T) {
 	}
 	get := []string{"GET"}
 	path := func(p string) Match { return Match{Paths: paths(p), Methods: get} }
+
+	// Two routes for the same requests.
 	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/api/x/*"`,
 		path("/api/x/*"), Match{Paths: paths("/api/x/*"), Methods: []string{"POST", "GET"}})
 	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/a"`,
@@ -223,6 +230,8 @@ func TestRouterErrors(t *testing.T) {
 	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET) and host (A.b), got "/a"`,
 		Match{Paths: paths("/a"), Hosts: []string{"x", "a.B"}},
 		Match{Paths: paths("/a"), Methods: get, Hosts: []string{"A.b"}})
+
+	// Invalid patterns.
 	f(`routes[0].path: must not escape @ as %40, because upstreams treat both alike, got "/%40a"`, path("/%40a"))
 	f(`routes[0].path: must be a canonical path`, path("api"))
 	f(`routes[0].path: must be a canonical path`, path("/a//b"))
@@ -232,6 +241,8 @@ func TestRouterErrors(t *testing.T) {
 	f(`routes[0].path: parameter names must be unique`, path("/a/:"))
 	f(`routes[0].path: parameter names must be unique`, path("/a/:b-c"))
 	f(`routes[0].path: parameter names must be unique`, path("/:id/:id"))
+
+	// Invalid methods and hosts.
 	f(`routes[0].methods[1]: must be a method such as GET or PROPFIND, got "get"`,
 		Match{Paths: paths("/a"), Methods: []string{"GET", "get"}})
 	f(`routes[0].hosts[0]: must be a name`, Match{Paths: paths("/a"), Hosts: []string{"a:80"}})
@@ -242,6 +253,7 @@ func TestRouterErrors(t *testing.T) {
 	f(`routes[0].hosts[1]: must appear once, got "A" again`, Match{Paths: paths("/a"), Hosts: []string{"a", "A"}})
 }
 
+// A template writes a pattern as OpenAPI does. A * without a name is named after its position.
 func TestTemplate(t *testing.T) {
 	t.Parallel()
 
@@ -250,14 +262,14 @@ func TestTemplate(t *testing.T) {
 		wantPath     string
 		wantCatchAll bool
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.pattern, tc.wantCatchAll), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.pattern, test.wantCatchAll), func(t *testing.T) {
 			t.Helper()
-			got, err := ParseTemplate(tc.pattern)
-			if err != nil || got.Path != tc.wantPath || got.CatchAll != tc.wantCatchAll ||
-				strings.Count(tc.wantPath, "{") != len(got.Parameters) {
-				t.Errorf("%s: got %+v, %v, want %s", tc.pattern, got, err, tc.wantPath)
+			got, err := ParseTemplate(test.pattern)
+			if err != nil || got.Path != test.wantPath || got.CatchAll != test.wantCatchAll ||
+				strings.Count(test.wantPath, "{") != len(got.Parameters) {
+				t.Errorf("%s: got %+v, %v, want %s", test.pattern, got, err, test.wantPath)
 			}
 		})
 	}
@@ -270,16 +282,16 @@ func TestTemplate(t *testing.T) {
 }
 
 func TestRouterMatchDoesNotAllocate(t *testing.T) {
-	r := mustNew(t, []Match{
+	router := mustNew(t, []Match{
 		{Paths: paths("/api/users/:id/*"), Methods: []string{"GET"}, Hosts: []string{"*.example.com"}},
 	})
 	n := testing.AllocsPerRun(100, func() {
-		if _, err := r.Match("GET", "API.example.com:8080", "/api/users/1"); err != nil {
+		if _, err := router.Match("GET", "API.example.com:8080", "/api/users/1"); err != nil {
 			t.Fatal(err)
 		}
 	})
 	if n != 0 {
-		t.Errorf("%v allocations", n)
+		t.Errorf("%v allocations, want none", n)
 	}
 }
 
@@ -292,27 +304,30 @@ func FuzzRouter(f *testing.F) {
 			Match{Paths: paths(p), Methods: []string{"GET"}},
 			Match{Paths: paths(p), Methods: []string{"GET"}, Hosts: []string{"*.h"}})
 	}
-	r := mustNew(f, routes)
+	router := mustNew(f, routes)
 	for _, seed := range []string{"/", "/a/b", "/a/b/c", "/a/x/b", "/x/b", "/a/", "/b/"} {
 		f.Add("H:1", seed)
 		f.Add("y.h", seed)
 	}
+
 	f.Fuzz(func(t *testing.T, host, raw string) {
 		path, err := CanonicalPath([]byte(raw))
 		if err != nil {
 			return
 		}
-		got, err := r.Match("GET", host, path)
+		got, err := router.Match("GET", host, path)
 		if err != nil {
 			t.Fatalf("%s: %v, though /* is a route", path, err)
 		}
-		p, err := parsePattern(routes[got].Paths[0])
-		if err != nil || !p.matches(path) {
+
+		// The chosen pattern matches, and no other one that matches is more specific.
+		chosen, err := parsePattern(routes[got].Paths[0])
+		if err != nil || !chosen.matches(path) {
 			t.Fatalf("%s went to %s", path, routes[got].Paths[0])
 		}
 		for _, other := range patterns {
 			q, _ := parsePattern(other)
-			if q.matches(path) && q.before(p) {
+			if q.matches(path) && q.before(chosen) {
 				t.Fatalf("%s went to %s, but %s is more specific", path, routes[got].Paths[0], other)
 			}
 		}
@@ -352,11 +367,11 @@ func BenchmarkMatch(b *testing.B) {
 		for i := range routes {
 			routes[i] = Match{Paths: paths("/api/service" + strconv.Itoa(i) + "/v1/:id/*"), Methods: []string{"GET"}}
 		}
-		r := mustNew(b, routes)
+		router := mustNew(b, routes)
 		b.Run(strconv.Itoa(n), func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				if _, err := r.Match("GET", "api.example.com", "/api/service7/v1/users/12"); err != nil {
+				if _, err := router.Match("GET", "api.example.com", "/api/service7/v1/users/12"); err != nil {
 					b.Fatal(err)
 				}
 			}
@@ -364,6 +379,7 @@ func BenchmarkMatch(b *testing.B) {
 	}
 }
 
+// A route without methods also takes OPTIONS, so a second route for CORS preflights conflicts with it.
 func TestConflictOverOptionsSaysWhatToWrite(t *testing.T) {
 	t.Parallel()
 	for _, hosts := range [][]string{nil, {"example.com"}} {
@@ -379,9 +395,10 @@ func TestConflictOverOptionsSaysWhatToWrite(t *testing.T) {
 	}
 }
 
+// Fallback finds the route that would get a request if the route that matches it did not exist.
 func TestFallback(t *testing.T) {
 	t.Parallel()
-	r := mustNew(t, []Match{
+	router := mustNew(t, []Match{
 		0: {Paths: paths("/*"), Methods: []string{"GET"}},
 		1: {Paths: paths("/a/*"), Methods: []string{"GET", "POST"}},
 		2: {Paths: paths("/a/*"), Methods: []string{"PUT"}},
@@ -389,16 +406,23 @@ func TestFallback(t *testing.T) {
 		4: {Paths: paths("/a/b/c"), Hosts: []string{"h"}},
 	})
 
-	f := func(route int, method, path string, want int) {
-		t.Helper()
-		if got, exists := r.Fallback(route, method, "h", path); got != want || exists != (want != noMatch) {
-			t.Errorf("%s %s without route %d: got %d and %t, want %d", method, path, route, got, exists, want)
+	tests := []struct {
+		method       string
+		path         string // on the host h
+		withoutRoute int
+		want         int
+	}{
+		{method: "GET", path: "/a/b/c", withoutRoute: 4, want: 3},
+		{method: "GET", path: "/a/b/c", withoutRoute: 3, want: 1}, // neither the more specific 4, nor its second path
+		{method: "PUT", path: "/a/b/c", withoutRoute: 3, want: 2},
+		{method: "GET", path: "/a/x", withoutRoute: 1, want: 0},
+		{method: "POST", path: "/a/x", withoutRoute: 1, want: noMatch},
+		{method: "GET", path: "/a/x", withoutRoute: 3, want: noMatch}, // route 3 does not match this request
+	}
+	for _, test := range tests {
+		got, exists := router.Fallback(test.withoutRoute, test.method, "h", test.path)
+		if got != test.want || exists != (test.want != noMatch) {
+			t.Errorf("%+v: got %d and %t", test, got, exists)
 		}
 	}
-	f(4, "GET", "/a/b/c", 3)
-	f(3, "GET", "/a/b/c", 1) // neither the more specific route, nor its own second path
-	f(3, "PUT", "/a/b/c", 2)
-	f(1, "GET", "/a/x", 0)
-	f(1, "POST", "/a/x", noMatch)
-	f(3, "GET", "/a/x", noMatch)
 }
