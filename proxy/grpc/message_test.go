@@ -11,27 +11,29 @@ import (
 func TestMessageLimit(t *testing.T) {
 	t.Parallel()
 	const limit = 20
+	appendPrefix := func(stream []byte, flags byte, size uint32) []byte {
+		return binary.BigEndian.AppendUint32(append(stream, flags), size)
+	}
+
 	for range 1000 {
+		// A random stream has up to nine messages within the limit, and then the beginning of a larger one.
 		var stream []byte
 		for range rand.IntN(10) {
 			size := rand.IntN(limit + 1)
-			stream = binary.BigEndian.AppendUint32(append(stream, 0), uint32(size))
+			stream = appendPrefix(stream, 0, uint32(size))
 			stream = append(stream, bytes.Repeat([]byte{0xff}, size)...)
 		}
-		end := len(stream) + PrefixSize // of the prefix of a message that is too large
-		stream = binary.BigEndian.AppendUint32(append(stream, 1), limit+1+rand.Uint32N(1<<31))
+		stream = appendPrefix(stream, 1, limit+1+rand.Uint32N(1<<31))
+		rejectAt := len(stream) // as soon as the size is known
 		stream = append(stream, make([]byte, rand.IntN(100))...)
 
+		// It arrives in parts of 1 to 30 bytes.
 		messages := MessageLimit{MaxBytes: limit}
-		read := 0
-		for read < len(stream) {
+		for read := 0; read < rejectAt; {
 			part := stream[read:min(len(stream), read+1+rand.IntN(30))]
 			read += len(part)
-			if isAccepted := messages.Accept(part); isAccepted != (read < end) {
-				t.Fatalf("after %d bytes, Accept returned %t; the message that is too large begins at %d: %x",
-					read, isAccepted, end-PrefixSize, stream)
-			} else if !isAccepted {
-				break
+			if got, want := messages.Accept(part), read < rejectAt; got != want {
+				t.Fatalf("after %d bytes of %x, Accept returned %t, want %t", read, stream, got, want)
 			}
 		}
 	}
