@@ -17,8 +17,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// maxStreams is how many streams the compressors of these tests have memory for.
 const maxStreams = 128
 
+// The cases map an Accept-Encoding to the chosen coding, or to "" for none. The highest q wins. At a tie, zstd beats
+// gzip, which beats identity.
 func TestNegotiate(t *testing.T) {
 	t.Parallel()
 	cases := map[string]string{
@@ -48,6 +51,8 @@ func TestNegotiate(t *testing.T) {
 	}
 }
 
+// The gateway adds +gzip or +zstd to the ETag of a response that it compresses. The upstream does not know that suffix,
+// so it is removed from conditional requests. If-Range keeps it, because ranges of the two forms do not fit together.
 func TestTagsAreRestored(t *testing.T) {
 	t.Parallel()
 	f := func(name, sent, want string) {
@@ -56,12 +61,15 @@ func TestTagsAreRestored(t *testing.T) {
 			t.Helper()
 			var h fasthttp.RequestHeader
 			h.Set(name, sent)
+
 			ReadRequest(&h, netip.Addr{})
+
 			if string(h.Peek(name)) != want {
 				t.Errorf("got %s, want %s", h.Peek(name), want)
 			}
 		})
 	}
+
 	f("If-Match", `"v1+gzip"`, `"v1"`)
 	f("If-None-Match", `W/"a", W/"b,c+zstd", "d+br", "e+gzip+gzip"`, `W/"a", "b,c", "d+br", "e+gzip"`)
 	f("If", `([W/"v1+gzip"])`, `(["v1"])`)
@@ -69,93 +77,66 @@ func TestTagsAreRestored(t *testing.T) {
 	f("If-Range", `"v1+gzip"`, `"v1+gzip"`)
 }
 
+// Only text of at least minSize bytes is compressed, and only if no header depends on its exact bytes.
 func TestWhatIsCompressed(t *testing.T) {
 	t.Parallel()
-	c := New(prometheus.NewRegistry(), maxStreams*encoderBytes)
+	compressor := New(prometheus.NewRegistry(), maxStreams*encoderBytes)
 
 	type testCase struct {
-		want        bool
 		status      int
 		size        int
 		contentType string
-		header      []string // a name and a value, or nil
+		header      string
+		want        bool // it is compressed, and gets a Vary header
 	}
-	f := func(tc testCase) {
+	f := func(test testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(tc.size, tc.contentType, tc.header, tc.status), func(t *testing.T) {
+		t.Run(testutil.CaseName(test.size, test.contentType, test.header, test.status), func(t *testing.T) {
 			t.Helper()
 			var resp fasthttp.Response
-			resp.SetStatusCode(tc.status)
-			resp.SetBodyString(strings.Repeat("a", tc.size))
-			resp.Header.SetContentType(tc.contentType)
-			if len(tc.header) > 0 {
-				resp.Header.Set(tc.header[0], tc.header[1])
+			resp.SetStatusCode(test.status)
+			resp.SetBodyString(strings.Repeat("a", test.size))
+			resp.Header.SetContentType(test.contentType)
+			if name, value, ok := strings.Cut(test.header, ": "); ok {
+				resp.Header.Set(name, value)
 			}
-			c.Compress(Request{coding: codingGzip}, &resp)
-			if got := len(resp.Body()) != tc.size; got != tc.want || (len(resp.Header.Peek("Vary")) > 0) != tc.want {
-				t.Errorf("%d bytes, got %d:\n%s", tc.size, len(resp.Body()), &resp.Header)
+
+			compressor.Compress(Request{coding: codingGzip}, &resp)
+
+			isCompressed := len(resp.Body()) != test.size
+			hasVary := len(resp.Header.Peek("Vary")) > 0
+			if isCompressed != test.want || hasVary != test.want {
+				t.Errorf("compressed: %t, Vary: %t, want both %t", isCompressed, hasVary, test.want)
 			}
 		})
 	}
 
-	for _, name := range []string{
-		"text/css",
-		"Application/JSON ; charset=utf-8",
-		"image/svg+xml",
-		"application/problem+json",
-		"application/wasm",
-		"font/ttf",
-		"font/otf",
-		"application/yaml",
-		"application/x-yaml",
-		"application/openapi+yaml",
-		"application/jsonl",
-		"application/x-ndjson",
-		"application/x-javascript",
+	for _, compressible := range []string{
+		"text/css", "Application/JSON ; charset=utf-8", "image/svg+xml", "application/problem+json",
+		"application/wasm", "font/ttf", "font/otf",
+		"application/yaml", "application/x-yaml", "application/openapi+yaml",
+		"application/jsonl", "application/x-ndjson", "application/x-javascript",
 	} {
-		f(testCase{want: true, status: 200, size: minSize, contentType: name})
+		f(testCase{status: 200, size: minSize, contentType: compressible, want: true})
 	}
-	for _, name := range []string{
-		"image/png",
-		"font/woff2",
-		"application/epub+zip",
-		"text/event-stream; charset=utf-8",
-		"application/grpc+json",
-		"application/grpc-web-text",
+	for _, other := range []string{
+		"image/png", "font/woff2", "application/epub+zip",
+		"text/event-stream; charset=utf-8", "application/grpc+json", "application/grpc-web-text",
 	} {
-		f(testCase{want: false, status: 200, size: minSize, contentType: name})
+		f(testCase{status: 200, size: minSize, contentType: other, want: false})
 	}
-	f(testCase{want: true, status: 404, size: minSize, contentType: "text/html"})
-	f(testCase{want: false, status: 200, size: minSize - 1, contentType: "text/html"})
-	f(testCase{want: false, status: 206, size: minSize, contentType: "text/html"})
-	f(testCase{
-		want:        false,
-		status:      416,
-		size:        minSize,
-		contentType: "text/html",
-		header:      []string{"Content-Range", "bytes */5"},
-	})
-	f(testCase{
-		want:        false,
-		status:      200,
-		size:        minSize,
-		contentType: "text/html",
-		header:      []string{"Content-Encoding", "br"},
-	})
-	f(testCase{
-		want:        false,
-		status:      200,
-		size:        minSize,
-		contentType: "text/html",
-		header:      []string{"Content-Digest", "sha-256=:AA==:"},
-	})
-	f(testCase{
-		want:        false,
-		status:      200,
-		size:        minSize,
-		contentType: "text/html",
-		header:      []string{"Cache-Control", "public, No-Transform"},
-	})
+
+	f(testCase{status: 404, size: minSize, contentType: "text/html", want: true})
+	f(testCase{status: 200, size: minSize - 1, contentType: "text/html", want: false})
+	f(testCase{status: 206, size: minSize, contentType: "text/html", want: false})
+	f(testCase{status: 416, size: minSize, contentType: "text/html", header: "Content-Range: bytes */5", want: false})
+	for _, header := range []string{
+		"Content-Encoding: br",
+		"Content-Digest: sha-256=:AA==:",
+		"Cache-Control: public, No-Transform",
+	} {
+		f(testCase{status: 200, size: minSize, contentType: "text/html", header: header, want: false})
+	}
 }
 
 // streamed returns a response that has announced size bytes, after Compress.
@@ -167,6 +148,7 @@ func streamed(c *Compressor, r Request, body string, size int) *fasthttp.Respons
 	return resp
 }
 
+// The upstream announces minSize bytes and sends five. Compression removes the length, so only an error can tell.
 func TestShortStreamDoesNotLookComplete(t *testing.T) {
 	t.Parallel()
 	c := New(prometheus.NewRegistry(), maxStreams*encoderBytes)
@@ -188,6 +170,7 @@ func (r *rowReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
+// Each part of a stream is flushed at once. That overhead must not make a body of small parts larger than it was.
 func TestRowsThatArriveOneByOneShrink(t *testing.T) {
 	t.Parallel()
 	var rows []string
@@ -207,9 +190,10 @@ func TestRowsThatArriveOneByOneShrink(t *testing.T) {
 	}
 }
 
-// It is not parallel, because it measures the heap.
+// An open stream holds an encoder. There are 128, and a client gets a quarter of them. Other streams are sent without
+// compression. The test is not parallel, because it measures the heap.
 func TestStreamsHaveBoundedMemory(t *testing.T) {
-	heap := func() int64 {
+	liveHeap := func() int64 {
 		var stats runtime.MemStats
 		runtime.GC()
 		runtime.GC() // empties the pools
@@ -217,16 +201,18 @@ func TestStreamsHaveBoundedMemory(t *testing.T) {
 		return int64(stats.HeapAlloc)
 	}
 	body := strings.Repeat("some text ", 50_000)
+	const unknownLength = -1
+
 	for _, coding := range []string{codingGzip, codingZstd} {
 		t.Run(coding, func(t *testing.T) {
-			c := New(prometheus.NewRegistry(), maxStreams*encoderBytes)
-			before := heap()
+			compressor := New(prometheus.NewRegistry(), maxStreams*encoderBytes)
+			before := liveHeap()
 
 			var open []*fasthttp.Response
-			begin := func(client byte, streams int) (compressed int) {
+			openStreams := func(client, streams int) (compressed int) {
 				for range streams {
-					r := Request{coding: coding, client: netip.AddrFrom4([4]byte{10, 0, 0, client})}
-					resp := streamed(c, r, body, -1)
+					request := Request{coding: coding, client: netip.AddrFrom4([4]byte{10, 0, 0, byte(client)})}
+					resp := streamed(compressor, request, body, unknownLength)
 					_, _ = io.Copy(io.Discard, resp.BodyStream())
 					open = append(open, resp)
 					if len(resp.Header.ContentEncoding()) > 0 {
@@ -235,19 +221,24 @@ func TestStreamsHaveBoundedMemory(t *testing.T) {
 				}
 				return compressed
 			}
+
+			// Five clients open 33 streams each. The first four take all encoders.
 			for client, want := range []int{32, 32, 32, 32, 0} {
-				if got := begin(byte(client), 33); got != want {
-					t.Errorf("%s: client %d got %d compressed streams, want %d", coding, client, got, want)
+				if got := openStreams(client, 33); got != want {
+					t.Errorf("client %d got %d compressed streams, want %d", client, got, want)
 				}
 			}
-			each := (heap() - before) / maxStreams
-			t.Logf("%s: %d KiB for each stream", coding, each>>10)
-			if skipped := metric.Value(c.skipped); each > 3<<19 || skipped != 37 {
-				t.Errorf("%s: each stream needs %d bytes, and %d were skipped", coding, each, skipped)
+			if got := metric.Value(compressor.skipped); got != 5*33-maxStreams {
+				t.Errorf("%d streams were counted as skipped, want %d", got, 5*33-maxStreams)
 			}
+			if each := (liveHeap() - before) / maxStreams; each > encoderBytes*3/2 {
+				t.Errorf("each stream needs %d KiB, want at most 1.5 MiB", each>>10)
+			}
+
+			// Closing one stream of client 0 frees exactly one encoder.
 			_ = open[0].CloseBodyStream()
-			if begin(0, 2) != 1 {
-				t.Errorf("%s: a closed stream must release one encoder", coding)
+			if got := openStreams(0, 2); got != 1 {
+				t.Errorf("%d of 2 new streams were compressed, want 1", got)
 			}
 		})
 	}
