@@ -96,6 +96,8 @@ func TestProxyHeaderNamesTheClient(t *testing.T) {
 	}
 
 	t.Run("UNKNOWN over HTTP2", func(t *testing.T) {
+		// The connection and its request would count as two, but a trusted load balancer has no such limit.
+		node := startWithProxyProtocol(t, "trusted_proxies: [127.0.0.1]", "max_connections_per_client: 1")
 		client := h2cClient(t)
 		client.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) {
 			conn, _ := nodetest.Dial(t, node, "PROXY UNKNOWN\r\n")
