@@ -122,7 +122,7 @@ func TestTLSConnectionEndsWithALostBatch(t *testing.T) {
 			t.Error("the connection continues although records are missing")
 		}
 
-		// A large write that fails must give its buffer back.
+		// A failed write announces bytes that never come. The alert of Close must not wait for them in a batch.
 		pipe.server.Write(make([]byte, 64<<10))
 		pipe.server.Conn.Close()
 		if pipe.server.records.batch != nil {

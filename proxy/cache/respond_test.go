@@ -290,7 +290,7 @@ func TestWhichStaleResponsesReplaceAnError(t *testing.T) {
 			wantCacheStatus: "gateway; fwd=stale; fwd-status=503; detail=stale-if-error",
 		},
 		{
-			name:            "HEAD /",
+			name:            "a closed connection for HEAD",
 			cacheControl:    "max-age=2",
 			afterSeconds:    5,
 			request:         "HEAD /",

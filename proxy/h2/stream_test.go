@@ -171,7 +171,7 @@ func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 }
 
 // A stream waits for the window of its connection. Halfway through its timeout, another stream sends something. That
-// extends the wait only if both are responses and body bytes were sent, which is not so here.
+// extends the wait only for a response, and only if the other stream has sent body bytes. Each case lacks one of these.
 func TestOtherStreamsDoNotExtendEveryWait(t *testing.T) {
 	t.Parallel()
 	const timeout = 5 * time.Second

@@ -39,10 +39,10 @@ func (b *measuredBody) Read(p []byte) (int, error) {
 	if b.heap == 0 && b.read > b.size/8*7 {
 		b.heap = liveHeap()
 	}
-	node := min(int64(len(p)), b.size-b.read)
-	b.read += node
-	clear(p[:node])
-	return int(node), nil
+	n := min(int64(len(p)), b.size-b.read)
+	b.read += n
+	clear(p[:n])
+	return int(n), nil
 }
 
 // Client, node and upstream share the heap, which is measured after seven eighths of the body. So the test is not
