@@ -24,11 +24,11 @@ plans:
   "=trial": []
   pro: [{name: daily, quota: 70, per: day}, {rps: 900}]
 routes:
-  - path: /a
-    respond: {}
-    auth_optional: true
-    rate_limit: {name: calls, key_by: user, quota: 2, per: month, number_from: "claim:quota",
-                 by_plan: {pro: 5000, vip: unlimited}}
+- path: /a
+  respond: {}
+  auth_optional: true
+  rate_limit:
+    {name: calls, key_by: user, quota: 2, per: month, number_from: "claim:quota", by_plan: {pro: 5000, vip: unlimited}}
 `
 
 	run := func(t *testing.T, config harness.Config, servers ...*redis.Client) {

@@ -213,8 +213,9 @@ func TestUnlimitedQuotaOnlyCounts(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
 	relay := harness.StartRelay(t, redis.Addr)
-	node := startNodeWithRedis(t, limitConfig(relay.Addr, `{name: calls, key_by: user, quota: 3, per: month,
-      strict: true, on_redis_down: closed, by_plan: {pro: unlimited}}`))
+	const limit = `
+      {name: calls, key_by: user, quota: 3, per: month, strict: true, on_redis_down: closed, by_plan: {pro: unlimited}}`
+	node := startNodeWithRedis(t, limitConfig(relay.Addr, limit))
 
 	sendRequests(t, node, 5, "ann", "default") // only 3 are served
 	resp := sendRequests(t, node, 7, "bob", "pro")

@@ -49,20 +49,19 @@ func TestBillDoesNotDependOnTheOrderOfRequests(t *testing.T) {
 	}
 
 	tests := []struct {
-		costFrom  string
-		cost      int
+		costKeys  string // the default of cost is 1
 		cheapPath string
 		want      int
 	}{
-		{costFrom: "header:X-Cost", cost: 1, cheapPath: "/poll", want: 5000 + 10*1},
-		{costFrom: "header:X-Cost", cost: 1, cheapPath: "/unchanged", want: 5000 + 10*1},
-		{costFrom: "header:X-Cost", cost: 1, cheapPath: "/negative", want: 5000 + 10*1},
-		{costFrom: "json:usage.total_tokens", cost: 100, cheapPath: "/poll", want: 5000 + 10*100},
-		{costFrom: "llm_tokens", cost: 100, cheapPath: "/broken", want: 5000 + 10*100},
+		{costKeys: `cost_from: "header:X-Cost"`, cheapPath: "/poll", want: 5000 + 10*1},
+		{costKeys: `cost_from: "header:X-Cost"`, cheapPath: "/unchanged", want: 5000 + 10*1},
+		{costKeys: `cost_from: "header:X-Cost"`, cheapPath: "/negative", want: 5000 + 10*1},
+		{costKeys: `cost: 100, cost_from: "json:usage.total_tokens"`, cheapPath: "/poll", want: 5000 + 10*100},
+		{costKeys: `cost: 100, cost_from: "llm_tokens"`, cheapPath: "/broken", want: 5000 + 10*100},
 	}
 	for _, quota := range []string{"unlimited", "1000000"} {
 		for _, test := range tests {
-			t.Run(testutil.CaseName(quota, test.costFrom, test.cheapPath), func(t *testing.T) {
+			t.Run(testutil.CaseName(quota, test.costKeys, test.cheapPath), func(t *testing.T) {
 				t.Parallel()
 				node, upstream := nodetest.Start(t, fmt.Sprintf(`
 routes:
@@ -70,8 +69,8 @@ routes:
     upstream: "${UPSTREAM}"
     auth_required: true
     breaker: off
-    rate_limit: {name: calls, key_by: user, quota: %s, per: month, cost: %d, cost_from: %q}
-`, quota, test.cost, test.costFrom))
+    rate_limit: {name: calls, key_by: user, quota: %s, per: month, %s}
+`, quota, test.costKeys))
 				upstream.Handle(respond)
 				const prompt = "?q=hello" // a GET without one is free under llm_tokens
 
