@@ -135,8 +135,7 @@ func (c *redisCluster) startLimiter(t *testing.T) *testLimiter {
 	return rateLimiter
 }
 
-// The subtests run one after the other on the same Redis Cluster, because it takes seconds to form one. Each of them
-// has its own comment.
+// The subtests run one after the other on the same Redis Cluster, because it takes seconds to form one.
 func TestRedisCluster(t *testing.T) {
 	t.Parallel()
 	shards := startRedisCluster(t)

@@ -109,7 +109,7 @@ func TestKnownCredentialsDoNotHideFailedAttempts(t *testing.T) {
 			node, upstream, release := startBasicSite(t,
 				`{key_by: ip, rate: 3, per: hour, cost_from: "status:401,403", block_s: 900}`)
 
-			// Two successful requests make the credentials known.
+			// A successful GET and a successful POST make the credentials known.
 			node.Get("/page", "Authorization", rightPassword)
 			harness.Request(t, "POST", node.URL("/page"), "right", "Authorization", rightPassword)
 

@@ -58,7 +58,7 @@ func expectCharges(t *testing.T, node *harness.Node, want charges) {
 	}
 }
 
-// A quota is a bill, so it refunds an error for which no upstream has received the request. A rate refunds nothing.
+// A quota is a bill, so it refunds an error for which no upstream has received the request. A rate still counts it.
 func TestQuotaChargesWhatWasSentOrServed(t *testing.T) {
 	t.Parallel()
 	// Each case sends two requests. Nothing listens on port 1.
