@@ -12,7 +12,7 @@ import (
 // of the nodes needs the addresses of Redis and the upstreams:
 //
 //	cluster := benchenv.NewCluster(tb, 1)
-//	cluster.Configure(3, harness.Config{Redis: cluster.Redis.Addr, Routes: routesTo(cluster.Upstreams[0])})
+//	cluster.Configure(3, harness.Config{Redis: cluster.Redis.Addr, Sections: routesTo(cluster.Upstreams[0])})
 //	cluster.Start(3)
 //
 // Everything stops when the benchmark ends. The methods fail the benchmark if something does not start.

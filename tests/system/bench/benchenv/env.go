@@ -141,7 +141,8 @@ func (e *Env) Build(pkg string) string {
 // Go runs the go command in the root of the repository, on all cores, and returns its output.
 func (e *Env) Go(args ...string) string {
 	e.tb.Helper()
-	cmd := exec.CommandContext(e.tb.Context(), "taskset", append([]string{"-c", fmt.Sprintf("%d,%d", proxyCore, otherCore), "go"}, args...)...)
+	cores := fmt.Sprintf("%d,%d", proxyCore, otherCore)
+	cmd := exec.CommandContext(e.tb.Context(), "taskset", append([]string{"-c", cores, "go"}, args...)...)
 	cmd.Dir = harness.Path(".")
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	out, err := cmd.CombinedOutput()
@@ -154,7 +155,8 @@ func (e *Env) Go(args ...string) string {
 // NginxForwards is a location that forwards to the upstream. It does not write large responses to files, which would
 // cost more.
 const NginxForwards = `location / {
-  proxy_pass http://up; proxy_http_version 1.1; proxy_set_header Connection ""; proxy_max_temp_file_size 0; client_max_body_size 0;
+  proxy_pass http://up; proxy_http_version 1.1; proxy_set_header Connection "";
+  proxy_max_temp_file_size 0; client_max_body_size 0;
 }`
 
 // StartEcho starts the echo server, which also responds to gRPC, and returns its address.
@@ -176,7 +178,8 @@ worker_processes 1; daemon off; master_process off; pid %[1]s/%[2]s.pid; error_l
 events { worker_connections 1024; }
 http {
   access_log off; keepalive_requests 1000000; %[6]s
-  client_body_temp_path %[1]s/t1; proxy_temp_path %[1]s/t2; fastcgi_temp_path %[1]s/t3; uwsgi_temp_path %[1]s/t4; scgi_temp_path %[1]s/t5;
+  client_body_temp_path %[1]s/t1; proxy_temp_path %[1]s/t2;
+  fastcgi_temp_path %[1]s/t3; uwsgi_temp_path %[1]s/t4; scgi_temp_path %[1]s/t5;
   upstream up { server %[3]s; keepalive 128; keepalive_requests 1000000; }
   server { listen %[4]s; %[5]s }
 }`, e.dir, name, e.Upstream, listen, location, strings.Join(directives, " ")))

@@ -5,6 +5,7 @@ package benchenv
 import (
 	"fmt"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -65,21 +66,35 @@ const TraceRatio = 0.01
 // a [harness.Token]. userLimit is the only limit, in requests per second and user; 0: three limits that are never hit.
 func (e *Env) EverythingOn(routes, userLimit int) harness.Config {
 	const plenty = "rps: 100000, burst: 100000"
-	c := harness.Config{
-		Server: "max_connections_per_client: unlimited",
-		Redis:  e.Redis.Addr,
-		Global: plenty,
-		More: fmt.Sprintf(`otel: {endpoint: "127.0.0.1:1", sample_ratio: %g}
-cors: {allow_origins: ["https://app.example"]}`, TraceRatio),
-	}
+	const route = `
+  - path: "/route/%d/*"
+    upstream: "http://%s"
+    auth_required: true
+    rate_limit: [%s]
+    retry: {attempts: 2}`
+
+	var sections strings.Builder
+	fmt.Fprintf(&sections, `
+otel: {endpoint: "127.0.0.1:1", sample_ratio: %g}
+cors: {allow_origins: ["https://app.example"]}
+`, TraceRatio)
+
 	// The limits have names, so that the routes share them.
-	limits := "{name: users, key_by: user, " + plenty + "}, {name: addresses, key_by: ip, " + plenty + "}"
+	var limits string
 	if userLimit > 0 {
-		c.Global, limits = "", fmt.Sprintf("{name: users, key_by: user, rps: %[1]d, burst: %[1]d}", userLimit)
+		limits = fmt.Sprintf("{name: users, key_by: user, rps: %[1]d, burst: %[1]d}", userLimit)
+	} else {
+		limits = "{name: users, key_by: user, " + plenty + "}, {name: addresses, key_by: ip, " + plenty + "}"
+		sections.WriteString("global_rate_limit: {" + plenty + "}\n")
 	}
-	const route = `path: "/route/%d/*", upstream: "http://%s", auth_required: true, rate_limit: [%s], retry: {attempts: 2}`
+
+	sections.WriteString("routes:")
 	for i := range routes {
-		c.Routes = append(c.Routes, fmt.Sprintf(route, i, e.Upstream, limits))
+		fmt.Fprintf(&sections, route, i, e.Upstream, limits)
 	}
-	return c
+	return harness.Config{
+		Server:   "max_connections_per_client: unlimited",
+		Redis:    e.Redis.Addr,
+		Sections: sections.String(),
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -70,12 +71,17 @@ func gateway(tb testing.TB, env *benchenv.Env, services []*service) *benchenv.Pr
 		tb.Fatal(err)
 	}
 
-	routes := []string{fmt.Sprintf(`path: /healthy, upstream: "http://%s"`, env.Upstream)}
+	var routes strings.Builder
+	fmt.Fprintf(&routes, `
+routes:
+  - path: /healthy
+    upstream: "http://%s"`, env.Upstream)
 	for _, s := range services {
-		routes = append(routes,
-			fmt.Sprintf(`path: /%s, upstreams: [{url: %q}, {url: %q}]`, s.name, s.backends[0].URL, s.backends[1].URL))
+		fmt.Fprintf(&routes, `
+  - path: /%s
+    upstreams: [{url: %q}, {url: %q}]`, s.name, s.backends[0].URL, s.backends[1].URL)
 	}
-	return env.StartGateway(*binary, harness.Config{Routes: routes})
+	return env.StartGateway(*binary, harness.Config{Sections: routes.String()})
 }
 
 // nginx does not use [benchenv.Env.Nginx], which allows too few connections.

@@ -61,9 +61,11 @@ routes:
   - {path: /events, upstream: "http://%[6]s"}
 `, port(addr), serverTLS, port(admin), token, env.Upstream, upstream))
 	// Any image can run the static binary. The tests use this one anyway.
-	g.id = g.docker("run", "--detach", "--memory", "512m", "--memory-swap", "512m", "--cpuset-cpus", "0", "--network", "host",
-		"--user", "0", "-v", *binary+":/gateway", "-v", config+":/config/gateway.yaml", "-v", certificate.File+":/cert.pem",
-		"-v", certificate.KeyFile+":/key.pem", "--entrypoint", "/gateway", "redis:7-alpine", "run", "/config/gateway.yaml")
+	g.id = g.docker("run", "--detach",
+		"--memory", "512m", "--memory-swap", "512m", "--cpuset-cpus", "0", "--network", "host", "--user", "0",
+		"-v", *binary+":/gateway", "-v", config+":/config/gateway.yaml",
+		"-v", certificate.File+":/cert.pem", "-v", certificate.KeyFile+":/key.pem",
+		"--entrypoint", "/gateway", "redis:7-alpine", "run", "/config/gateway.yaml")
 	tb.Cleanup(g.remove)
 	for start := time.Now(); ; time.Sleep(50 * time.Millisecond) {
 		if status, _ := g.get("/ready"); status == http.StatusOK {

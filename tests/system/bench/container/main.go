@@ -1,7 +1,7 @@
 //go:build linux
 
-// Command container runs a gateway with its default limits in a container with 512 MiB, and tries to exhaust its memory:
-// it fills the cache, leaves uploads unfinished, and opens event streams until they are refused.
+// Command container runs a gateway with its default limits in a container with 512 MiB, and tries to exhaust its
+// memory: it fills the cache, leaves uploads unfinished, and opens event streams until they are refused.
 //
 //	go run -C tests/system ./bench/container [-binary FILE] [-only HTTP/1.1] [-write FILE]
 //

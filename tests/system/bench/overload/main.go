@@ -36,12 +36,14 @@ const (
 var (
 	quick    = flag.Bool("quick", false, "run briefly, to check that the benchmark works")
 	only     = flag.String("only", "", "run the trials whose \"scenario: proxy\" matches this `expression`")
-	parallel = flag.Int("parallel", 3, "`number` of trials that run at once; more can saturate the core that all proxies share")
-	binary   = flag.String("binary", "", "`file` of the gateway to measure; empty: build it")
-	verbose  = flag.Bool("v", false, "print the successes and failures of each second")
-	write    = flag.Bool("write", false, "replace the tables in "+resultsFile)
-	seed     = flag.Uint64("seed", rand.Uint64N(1e6), "`number` that chooses the requests, which are the same for all proxies")
-	note     = flag.String("note", "", "`text` about the conditions, for the results")
+	parallel = flag.Int("parallel", 3,
+		"`number` of trials that run at once; more can saturate the core that all proxies share")
+	binary  = flag.String("binary", "", "`file` of the gateway to measure; empty: build it")
+	verbose = flag.Bool("v", false, "print the successes and failures of each second")
+	write   = flag.Bool("write", false, "replace the tables in "+resultsFile)
+	seed    = flag.Uint64("seed", rand.Uint64N(1e6),
+		"`number` that chooses the requests, which are the same for all proxies")
+	note = flag.String("note", "", "`text` about the conditions, for the results")
 )
 
 func main() {

@@ -25,10 +25,17 @@ type starter func(tb testing.TB, env *benchenv.Env, backends []string) []*benche
 
 // The fixed limits are the right ones for 8 workers. The gateway's limits follow the recipe in docs/guides/overload.md.
 var (
-	gatewayDefaults = setup{"gateway, defaults", gateway(false, `path: "/api/*"`)}
-	gatewayFixed    = setup{"gateway, fixed limits", gateway(true,
-		`path: "/api/*", rate_limit: [{key_by: user, concurrency: 12}, {key_by: global, concurrency: 16, wait_ms: 500}]`,
-		`path: /checkout, rate_limit: [{key_by: user, concurrency: 4}, {key_by: global, concurrency: 8, wait_ms: 500}]`)}
+	gatewayDefaults = setup{"gateway, defaults", gateway(false, `
+routes:
+  - path: "/api/*"
+`)}
+	gatewayFixed = setup{"gateway, fixed limits", gateway(true, `
+routes:
+  - path: "/api/*"
+    rate_limit: [{key_by: user, concurrency: 12}, {key_by: global, concurrency: 16, wait_ms: 500}]
+  - path: /checkout
+    rate_limit: [{key_by: user, concurrency: 4}, {key_by: global, concurrency: 8, wait_ms: 500}]
+`)}
 
 	nginxDefaults  = setup{"nginx, defaults", nginx("", "")}
 	nginxFixed     = setup{"nginx, `max_conns=5`", nginx("", "max_conns=5")}
@@ -39,12 +46,11 @@ var (
 	haproxyLeastConn = setup{"haproxy, `leastconn`", haproxy("balance leastconn", "")}
 )
 
-func gateway(usesRedis bool, routes ...string) starter {
+func gateway(usesRedis bool, routes string) starter {
 	return func(tb testing.TB, env *benchenv.Env, backends []string) []*benchenv.Proxy {
 		config := harness.Config{
 			Server: "trusted_proxies: [127.0.0.1]",
-			Routes: routes,
-			More: `log: {access: "off"}
+			Sections: routes + `log: {access: "off"}
 defaults: {auth_required: true, upstreams: [{url: "http://` + strings.Join(backends, `"}, {url: "http://`) + `"}]}`,
 		}
 		if usesRedis { // which all trials share

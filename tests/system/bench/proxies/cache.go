@@ -82,13 +82,20 @@ func (b *cacheBench) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // config returns the configuration of a node whose route has a cache and a timeout. cert can be nil.
 func (b *cacheBench) config(cacheMiB int, timeout time.Duration, cert *benchenv.Certificate) harness.Config {
 	const server = "max_cache_bytes: %d, write_timeout_ms: 60000, trusted_proxies: [127.0.0.1]%s"
-	const route = `path: "/*", upstream: "http://%s", timeout_ms: %d, connections: {max: 2048}, cache: {stale_if_error_s: 3600}`
+	const sections = `
+log: {access: "off"}
+routes:
+  - path: "/*"
+    upstream: "http://%s"
+    timeout_ms: %d
+    connections: {max: 2048}
+    cache: {stale_if_error_s: 3600}
+`
 	return harness.Config{
-		Server: fmt.Sprintf(server, cacheMiB<<20, tlsSetting(cert)),
-		Token:  cacheToken,
-		Bind:   "127.0.0.1:0",
-		More:   noAccessLog,
-		Routes: []string{fmt.Sprintf(route, b.env.Upstream, timeout.Milliseconds())},
+		Server:   fmt.Sprintf(server, cacheMiB<<20, tlsSetting(cert)),
+		Token:    cacheToken,
+		Bind:     "127.0.0.1:0",
+		Sections: fmt.Sprintf(sections, b.env.Upstream, timeout.Milliseconds()),
 	}
 }
 
@@ -101,15 +108,20 @@ func (b *cacheBench) load(p *benchenv.Proxy, d time.Duration, rate float64, path
 // hitScenarios compares cache hits with nginx's proxy_cache.
 func (b *cacheBench) hitScenarios() []scenario {
 	proxies := startIfInstalled(b.env, nameNginx, func(addr string) []string {
-		return b.env.Nginx(addr, "proxy_cache pages; "+benchenv.NginxForwards, "proxy_cache_path pages keys_zone=pages:1m;")
+		return b.env.Nginx(addr, "proxy_cache pages; "+benchenv.NginxForwards,
+			"proxy_cache_path pages keys_zone=pages:1m;")
 	})
-	proxies = append(proxies, proxy{name: nameBare, Proxy: b.env.StartGateway("", b.config(defaultCacheMiB, time.Minute, nil))})
+	gateway := b.env.StartGateway("", b.config(defaultCacheMiB, time.Minute, nil))
+	proxies = append(proxies, proxy{name: nameBare, Proxy: gateway})
 	hit := func(kib int) scenario {
 		path := fmt.Sprint("/page?bytes=", kib<<10)
-		return scenario{fmt.Sprintf("cache hit, %d KiB", kib), []string{cpuPerRequest}, proxies, 5, func(p proxy) []float64 {
+		name := fmt.Sprintf("cache hit, %d KiB", kib)
+		return scenario{name, []string{cpuPerRequest}, proxies, 5, func(p proxy) []float64 {
 			harness.Request(b.tb, "GET", "http://"+p.Addr+path, "") // fills the cache
 			var hits int
-			used := p.cpuDuring(func() { hits = b.load(p.Proxy, duration(), 0, func() string { return path }).Requests })
+			used := p.cpuDuring(func() {
+				hits = b.load(p.Proxy, duration(), 0, func() string { return path }).Requests
+			})
 			return []float64{float64(used.Microseconds()) / float64(hits)}
 		}}
 	}
@@ -141,7 +153,9 @@ func (b *cacheBench) purge() (slowest float64) {
 
 // memory returns the peak memory of the process in MiB. With a certificate, it measures the most expensive downloads.
 // It requests unique URLs for 15 units of time before them, and for 5 while they are open.
-func (b *cacheBench) memory(cacheMiB int, cert *benchenv.Certificate, unit time.Duration, stall stall) (withURLs, withBodies float64) {
+func (b *cacheBench) memory(
+	cacheMiB int, cert *benchenv.Certificate, unit time.Duration, stall stall,
+) (withURLs, withBodies float64) {
 	n := b.env.StartGateway("", b.config(cacheMiB, time.Minute, cert))
 	defer n.Kill()
 	var urls atomic.Int64
@@ -149,7 +163,8 @@ func (b *cacheBench) memory(cacheMiB int, cert *benchenv.Certificate, unit time.
 	large := "http://" + n.Addr + "/large?"
 	inventURLs := func(d time.Duration) { b.load(n, d, 0, path) }
 	if cert != nil {
-		large, inventURLs = "https://"+n.Addr+"/large?chunked=true&", func(d time.Duration) { b.loadOverTLS(n, 2*d, path) }
+		large = "https://" + n.Addr + "/large?chunked=true&"
+		inventURLs = func(d time.Duration) { b.loadOverTLS(n, 2*d, path) }
 	}
 	inventURLs(15 * unit)
 	withURLs = n.PeakMiB()

@@ -108,7 +108,8 @@ func (p proxy) cpuDuring(f func()) time.Duration {
 func responsesOverTLS(size int) func(testing.TB, proxy) float64 {
 	return func(tb testing.TB, p proxy) float64 {
 		return measureHTTP2(tb, p.Proxy, []string{
-			"-c", "4", "-m", "16", "-D", fmt.Sprint(duration().Milliseconds(), "ms"), "--tls13-ciphers", "TLS_AES_128_GCM_SHA256", bytesURL("https", p, size),
+			"-c", "4", "-m", "16", "-D", fmt.Sprint(duration().Milliseconds(), "ms"),
+			"--tls13-ciphers", "TLS_AES_128_GCM_SHA256", bytesURL("https", p, size),
 		})
 	}
 }
@@ -145,7 +146,8 @@ func download(tb testing.TB, p proxy) float64 {
 	gib := duration().Seconds()
 	defer client.CloseIdleConnections()
 	size := int(gib * (1 << 30))
-	return benchenv.Milliseconds(p.cpuDuring(func() { check(tb, p, get(client, bytesURL("http", p, size), size)) })) / gib
+	used := p.cpuDuring(func() { check(tb, p, get(client, bytesURL("http", p, size), size)) })
+	return benchenv.Milliseconds(used) / gib
 }
 
 // requestBesideDownload returns the median time of small requests in milliseconds, while a download fills their

@@ -35,8 +35,14 @@ func measureCompression(tb testing.TB, env *benchenv.Env) {
 	gateway := proxy{
 		name: "gateway",
 		Proxy: env.StartGateway("", harness.Config{
-			More:   noAccessLog,
-			Routes: []string{fmt.Sprintf(`path: "/*", upstream: %q, compress: true`, upstream.URL)},
+			Upstream: upstream.URL,
+			Sections: `
+log: {access: "off"}
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    compress: true
+`,
 		}),
 	}
 	var levels []proxy
@@ -84,7 +90,8 @@ func measureCompression(tb testing.TB, env *benchenv.Env) {
 // sampleJSON returns the beginning of a list such as APIs send. It is the same in each run.
 func sampleJSON(size int) []byte {
 	random := rand.New(rand.NewPCG(1, 2))
-	words := strings.Fields("red green small large wooden steel chair table lamp shelf for the kitchen garden office with without")
+	words := strings.Fields("red green small large wooden steel chair table lamp shelf " +
+		"for the kitchen garden office with without")
 	word := func() string { return words[random.IntN(len(words))] }
 	b := []byte("[")
 	for id := 1; len(b) < size; id++ {

@@ -35,7 +35,8 @@ func http2Scenarios(tb testing.TB, env *benchenv.Env) []scenario {
 	return []scenario{
 		load("HTTP/2, 1 stream per connection", plain, "-c", "64", "-m", "1"),
 		load("HTTP/2, 16 streams per connection", plain, "-c", "4", "-m", "16"),
-		load("gRPC", grpc, "-c", "4", "-m", "16", "-d", message, "-H", "content-type: application/grpc", "-H", "te: trailers"),
+		load("gRPC", grpc, "-c", "4", "-m", "16", "-d", message,
+			"-H", "content-type: application/grpc", "-H", "te: trailers"),
 	}
 }
 

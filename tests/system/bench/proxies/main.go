@@ -9,7 +9,7 @@
 //	go run -C tests/system ./bench/proxies -users             RS256 tokens and many users, beside a textbook gateway
 //	go run -C tests/system ./bench/proxies -cache             the cache: purges, memory, a hanging upstream
 //	go run -C tests/system ./bench/proxies -compress          compression, compared with nginx at the same output size
-//	go run -C tests/system ./bench/proxies -against BINARY    this working tree compared with another build of the gateway
+//	go run -C tests/system ./bench/proxies -against BINARY    this working tree compared with another build
 //	go run -C tests/system ./bench/proxies -profile FILE      a CPU profile of the gateway, for the compiler
 //
 // The command fails if a proxy responds incorrectly, never because it is slow. It needs nginx, redis-server, h2load and
@@ -173,7 +173,8 @@ func (p proxy) checkForwards(tb testing.TB) {
 		headers = []string{"Authorization", "Bearer " + harness.Token(tb, "bench")}
 	}
 	testutil.Eventually(tb, p.name+" responds with what the upstream sends", func() bool {
-		return len(harness.Request(tb, http.MethodGet, "http://"+p.Addr+"/route/0/x", "", headers...).Body) == benchenv.ResponseBytes
+		resp := harness.Request(tb, http.MethodGet, "http://"+p.Addr+"/route/0/x", "", headers...)
+		return len(resp.Body) == benchenv.ResponseBytes
 	})
 }
 

@@ -95,7 +95,8 @@ func nginx(env *benchenv.Env, cert *benchenv.Certificate, settings string) comma
 		if cert == nil {
 			return env.Nginx(addr, settings+benchenv.NginxForwards)
 		}
-		return env.Nginx(addr+" ssl http2", fmt.Sprintf("ssl_protocols TLSv1.3; ssl_certificate %s; ssl_certificate_key %s; %s",
+		return env.Nginx(addr+" ssl http2", fmt.Sprintf(
+			"ssl_protocols TLSv1.3; ssl_certificate %s; ssl_certificate_key %s; %s",
 			cert.File, cert.KeyFile, settings+benchenv.NginxForwards))
 	}
 }
@@ -141,7 +142,8 @@ func caddy(env *benchenv.Env, cert *benchenv.Certificate) command {
 		if cert != nil {
 			site = "https://:" + port + " {\n  tls " + cert.File + " " + cert.KeyFile + "\n"
 		}
-		config := "{\n  admin off\n  auto_https off\n}\n" + site + "  bind " + host + "\n  reverse_proxy " + env.Upstream + "\n}\n"
+		config := "{\n  admin off\n  auto_https off\n}\n" +
+			site + "  bind " + host + "\n  reverse_proxy " + env.Upstream + "\n}\n"
 		return []string{"caddy", "run", "--adapter", "caddyfile", "--config", env.File("Caddyfile-"+port, config)}
 	}
 }
@@ -156,7 +158,8 @@ func traefik(env *benchenv.Env, cert *benchenv.Certificate, middleware string) c
 		}
 		if cert != nil {
 			options += ", tls: {}"
-			rest += fmt.Sprintf("tls: {stores: {default: {defaultCertificate: {certFile: %q, keyFile: %q}}}}\n", cert.File, cert.KeyFile)
+			rest += fmt.Sprintf("tls: {stores: {default: {defaultCertificate: {certFile: %q, keyFile: %q}}}}\n",
+				cert.File, cert.KeyFile)
 		}
 		config := env.File("traefik-"+addr+".yaml", fmt.Sprintf(`
 http:
@@ -164,21 +167,26 @@ http:
   services: {up: {loadBalancer: {servers: [{url: "http://%s"}]}}}
 %s`, "`/`", options, env.Upstream, rest))
 		return []string{
-			"traefik", "--entrypoints.web.address=" + addr, "--providers.file.filename=" + config, "--log.level=ERROR", "--global.checknewversion=false",
+			"traefik", "--entrypoints.web.address=" + addr, "--providers.file.filename=" + config,
+			"--log.level=ERROR", "--global.checknewversion=false",
 		}
 	}
 }
-
-const noAccessLog = `log: {access: "off"}`
 
 // startBareGateway starts a gateway that only forwards.
 func startBareGateway(env *benchenv.Env, cert *benchenv.Certificate, upstream string) []proxy {
 	return []proxy{{
 		name: nameBare,
 		Proxy: env.StartGateway("", harness.Config{
-			Server: "drain_delay_ms: 0" + tlsSetting(cert),
-			More:   noAccessLog,
-			Routes: []string{fmt.Sprintf(`path: "/route/0/*", upstream: %q, max_body_bytes: 16777216`, upstream)},
+			Server:   "drain_delay_ms: 0" + tlsSetting(cert),
+			Upstream: upstream,
+			Sections: `
+log: {access: "off"}
+routes:
+  - path: "/route/0/*"
+    upstream: "${UPSTREAM}"
+    max_body_bytes: 16777216
+`,
 		}),
 	}}
 }

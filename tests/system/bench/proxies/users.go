@@ -258,12 +258,17 @@ func (b *usersBench) start(name string) *benchenv.Proxy {
 		return env.StartProxy(addr, "haproxy", "-db", "-f", env.File("haproxy-users.cfg", config))
 	}
 
-	const route = `path: "/route/0/*", upstream: "http://%s", auth_required: true, ` +
-		`rate_limit: {key_by: user, rps: %d, burst: %d}`
+	const routes = `
+routes:
+  - path: "/route/0/*"
+    upstream: "http://%s"
+    auth_required: true
+    rate_limit: {key_by: user, rps: %d, burst: %d}
+`
 	return env.StartGateway("", harness.Config{
-		Redis:  env.Redis.Addr,
-		JWT:    fmt.Sprintf("public_key_file: %q, issuer: %q", b.keyFile, tokenIssuer),
-		Routes: []string{fmt.Sprintf(route, env.Upstream, userRPS, userBurst)},
+		Redis:    env.Redis.Addr,
+		JWT:      fmt.Sprintf("public_key_file: %q, issuer: %q", b.keyFile, tokenIssuer),
+		Sections: fmt.Sprintf(routes, env.Upstream, userRPS, userBurst),
 	})
 }
 

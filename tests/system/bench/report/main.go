@@ -45,7 +45,10 @@ var parts = []part{
 	{"accuracy", goTest("accuracy", "Accuracy/^(leases|Redis_killed),_(even|skewed)"), "", "-attempts=1"},
 	{"faults", goTest("faults", "Faults/^(rolling_restart|forty_reloads|node_killed)$"), "", "-rate=60"},
 	// With four trials at once, each batch has every setup once. A batch of gateways alone can saturate the machine.
-	{"overload", goRun("overload", "^([0-9.]+ × load|the capacity.*|healthy.*): (gateway|.*max)"), "-parallel=4", "-quick"},
+	{
+		"overload", goRun("overload", "^([0-9.]+ × load|the capacity.*|healthy.*): (gateway|.*max)"),
+		"-parallel=4", "-quick",
+	},
 	{"protocols", goRun("proxies", "protocols"), "-write", "-quick"},
 	{"transfers", goRun("proxies", "transfers"), "-write", "-quick"},
 }
@@ -177,7 +180,8 @@ func measure(path string, selected []part, conditions func() (run, error)) error
 		}
 		if r.Values, err = p.measure(); err != nil {
 			r.Failed = true
-			failures = append(failures, fmt.Errorf("%s failed (repeat it with make bench-report ARGS=%[1]s): %w", p.name, err))
+			failures = append(failures,
+				fmt.Errorf("%s failed (repeat it with make bench-report ARGS=%[1]s): %w", p.name, err))
 		}
 		if len(r.Values) > 0 {
 			runs[p.name] = r

@@ -17,7 +17,8 @@ const imageWidth, imageHeight, panelTop, panelHeight = 860.0, 350.0, 50.0, 210.0
 
 // image wraps SVG elements. It has its own background, so that it is readable on light and dark pages.
 func image(elements string) string {
-	return fmt.Sprintf(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %g %g" font-family="sans-serif" font-size="13">
+	return fmt.Sprintf(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %g %g" `+
+		`font-family="sans-serif" font-size="13">
 <rect width="100%%" height="100%%" rx="8" fill="#fff"/>
 %s</svg>
 `, imageWidth, imageHeight, elements)
@@ -101,7 +102,8 @@ func (p panel) lines(xTitle string, lines []line) string {
 				svg += fmt.Sprintf(`<circle cx="%.0f" cy="%.0f" r="3" fill=%q/>`+"\n", x(l.x[i]), y(l.y[i]), l.color)
 			}
 		}
-		svg += fmt.Sprintf(`<polyline points=%q fill="none" stroke=%q stroke-width="2"/>`+"\n", strings.Join(points, " "), l.color)
+		svg += fmt.Sprintf(`<polyline points=%q fill="none" stroke=%q stroke-width="2"/>`+"\n",
+			strings.Join(points, " "), l.color)
 	}
 	return svg
 }

@@ -201,7 +201,8 @@ func (r *report) conditions() string {
 
 func (r *report) requests() string {
 	var out results.Report
-	out.AddParagraph("These requests have minimal headers. With everything on, there is one user, whose JWT is cached, "+
+	out.AddParagraph("These requests have minimal headers. "+
+		"With everything on, there is one user, whose JWT is cached, "+
 		"and %s\nwithout a collector.", r.traces())
 
 	atRate := " at " + r.number(constantRate, throughput) + "/s, ms"
@@ -223,7 +224,8 @@ func (r *report) requests() string {
 func (r *report) browsers() string {
 	var out results.Report
 	out.AddParagraph("A browser sends 15 headers, including a JWT and 8 cookies, and gets 8 more response headers. "+
-		"One user\nsends as fast as possible; 5,000 users send %s requests/s together.", r.number(constantRate, throughput))
+		"One user\nsends as fast as possible; 5,000 users send %s requests/s together.",
+		r.number(constantRate, throughput))
 
 	out.BeginTable("Proxy, with a browser's headers", "One user: requests/s", "One user: "+cpu,
 		"5,000 users: "+cpu, "5,000 users: "+p99)
@@ -266,7 +268,8 @@ func (r *report) proxiesPlot() string {
 	}
 	return panel{"CPU per request at full load, µs", 190, 270}.bars(cost) +
 		panel{"p99 latency at " + r.number(constantRate, throughput) + " requests/s, ms", 530, 270}.bars(latency) +
-		label(190, imageHeight-14, "start", "Shorter is better. Bars are medians; lines span the middle half of the rounds.")
+		label(190, imageHeight-14, "start",
+			"Shorter is better. Bars are medians; lines span the middle half of the rounds.")
 }
 
 func (r *report) workloads() string {
@@ -315,7 +318,8 @@ func (r *report) accuracy() string {
 	for _, load := range []string{"even", "skewed"} {
 		excess := r.median(outage+load, "1 s excess when Redis returns / B") * r.median(outage+load, "burst")
 		serverErrors := r.median(healthy+load, "5xx") + r.median(outage+load, "5xx")
-		out.AddRow(load, r.admitted(load), r.admittedInOutage(load), results.Number(excess), results.Number(serverErrors))
+		out.AddRow(load, r.admitted(load), r.admittedInOutage(load),
+			results.Number(excess), results.Number(serverErrors))
 	}
 	return out.String()
 }
@@ -334,7 +338,11 @@ func (r *report) accuracyPlot() string {
 		{"limit", gray, []float64{0, float64(len(even.x))}, []float64{limit, limit}},
 		admitted("skewed", orange),
 		even,
-		{"Redis is down", "#000", []float64{r.median(outage+"even", "down, s"), r.median(outage+"even", "up, s")}, []float64{0, 0}},
+		{
+			"Redis is down", "#000",
+			[]float64{r.median(outage+"even", "down, s"), r.median(outage+"even", "up, s")},
+			[]float64{0, 0},
+		},
 	}
 	const title = "Requests admitted per second (the first second includes the burst)"
 	return panel{title, 60, 770}.lines("seconds", lines) + legend(lines)
@@ -350,13 +358,19 @@ func (r *report) faults() string {
 }
 
 func (r *report) overload() string {
-	scenarios := []string{tripleLoad, "the capacity falls to 67/s; 160/s sent", "healthy, but 10 times slower; 300/s sent"}
+	scenarios := []string{
+		tripleLoad,
+		"the capacity falls to 67/s; 160/s sent",
+		"healthy, but 10 times slower; 300/s sent",
+	}
 	var out results.Report
 	out.BeginTable(append([]string{"Goodput (success rate of light callers)"}, scenarios...)...)
 	for _, setup := range overloadSetups {
 		row := []string{r.withVersion(setup.name)}
 		for _, s := range scenarios {
-			row = append(row, fmt.Sprintf("%.0f/s (%.1f%%)", r.median(s, setup.name, "goodput"), r.median(s, setup.name, "light")))
+			goodput := r.median(s, setup.name, "goodput")
+			light := r.median(s, setup.name, "light")
+			row = append(row, fmt.Sprintf("%.0f/s (%.1f%%)", goodput, light))
 		}
 		out.AddRow(row...)
 	}

@@ -43,7 +43,8 @@ func measureRoutes(tb testing.TB, env *benchenv.Env, report *results.Report) (fa
 
 func measureUsers(tb testing.TB, env *benchenv.Env, report *results.Report) (failed []string) {
 	report.AddParagraph("**Users, each with a JWT and a limit**")
-	few, many := measureSizes(tb, env, report, []int{10, 1000, 100_000, 1_000_000}, func(s *size, n int) { s.users = n })
+	users := []int{10, 1000, 100_000, 1_000_000}
+	few, many := measureSizes(tb, env, report, users, func(s *size, n int) { s.users = n })
 	return checkUsers(few, many)
 }
 

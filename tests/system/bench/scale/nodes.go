@@ -73,7 +73,8 @@ func measureSimulation(_ testing.TB, env *benchenv.Env, report *results.Report) 
 	if *quick {
 		nodes = "3"
 	}
-	out := env.Go("test", "./limiter", "-vet=off", "-run", "^TestCalmUsersNeedFewScripts$", "-v", "-args", "-nodes", nodes)
+	out := env.Go("test", "./limiter", "-vet=off", "-run", "^TestCalmUsersNeedFewScripts$", "-v",
+		"-args", "-nodes", nodes)
 
 	report.AddParagraph("**Nodes, simulated** with the real limiter: Redis scripts per request")
 	report.BeginTable("", "round robin", "by user")

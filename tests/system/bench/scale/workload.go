@@ -55,7 +55,7 @@ func startWorkload(tb testing.TB, env *benchenv.Env, s size) *workload {
 
 	config := env.EverythingOn(s.routes, s.userLimit)
 	if s.quota != "" {
-		config.More += "\nplans: {default: {" + s.quota + "}}"
+		config.Sections += "\nplans: {default: {" + s.quota + "}}"
 	}
 
 	w.cluster = env.StartCluster(s.nodes, s.binary, config)
@@ -79,7 +79,8 @@ func (w *workload) load() benchenv.Load {
 			if w.size.chooseUser != nil {
 				user = w.size.chooseUser(node)
 			}
-			request = fmt.Appendf(request[:0], "GET /route/%d/x HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\n\r\n",
+			request = fmt.Appendf(request[:0],
+				"GET /route/%d/x HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\n\r\n",
 				w.next%w.size.routes, w.tokens[user])
 			w.next++
 			return request

@@ -4,7 +4,8 @@
 // restart, and clients open connections, WebSockets and event streams. No request may fail. At the end,
 // no node may have more memory, goroutines or file descriptors than after its warm-up.
 //
-//	go test -C tests/system -run '^$' -bench . -benchtime 1x -timeout 0 ./bench/soak -args -duration 30m -rate 600 -results RESULTS.md
+//	go test -C tests/system -run '^$' -bench . -benchtime 1x -timeout 0 ./bench/soak \
+//		-args -duration 30m -rate 600 -results RESULTS.md
 //
 // With -short, it runs for seconds, and what fails is only logged.
 package soak
