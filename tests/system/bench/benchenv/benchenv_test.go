@@ -8,64 +8,84 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-func TestProcessUsage(t *testing.T) {
+func TestProxyReportsCPUTimeAndMemoryOfItsProcess(t *testing.T) {
 	t.Parallel()
-	n := harness.StartProcess(t, harness.Config{}.YAML()+"  []\n")
-	p := &Proxy{tb: t, Process: n.Process}
-	if used := p.CPU(); used <= 0 {
-		t.Errorf("CPU time: %s", used)
+	node := harness.StartProcess(t, harness.Config{Sections: "routes: []"}.YAML())
+	proxy := &Proxy{tb: t, Process: node.Process}
+
+	if used := proxy.CPU(); used <= 0 {
+		t.Errorf("got a CPU time of %s, want more than 0", used)
 	}
-	if mib := p.MiB(); mib < 1 || mib > 1e6 {
-		t.Errorf("memory: %v MiB", mib)
+	// The bounds only catch a wrong unit.
+	if mib := proxy.MiB(); mib < 1 || mib > 1e6 {
+		t.Errorf("got %v MiB of memory, want 1 to 1,000,000", mib)
 	}
 }
 
-// Only the full-length benchmarks restart and add nodes.
+// Only the full-length benchmarks restart and add nodes, so without this test a bug would show only there.
 func TestClusterRestartsAndAddsNodes(t *testing.T) {
 	t.Parallel()
-	c := NewCluster(t, 1)
-	c.Configure(3, harness.Config{
-		Redis:  c.Redis.Addr,
-		Routes: []string{`path: "/", upstream: "` + c.Upstreams[0].URL + `"`},
+	const upstreams, configuredNodes, startedNodes = 1, 3, 2
+	cluster := NewCluster(t, upstreams)
+	cluster.Configure(configuredNodes, harness.Config{
+		Redis:    cluster.Redis.Addr,
+		Upstream: cluster.Upstreams[0].URL,
+		Sections: `
+routes:
+  - path: "/"
+    upstream: "${UPSTREAM}"
+`,
 	})
-	c.Start(2)
-	before := c.Addrs()
+	cluster.Start(startedNodes)
+	before := cluster.Addrs()
 
-	c.RestartNode(1)
-	c.StartNode(2)
-	c.WaitUntilHealthy()
+	cluster.RestartNode(1)
+	cluster.StartNode(2)
+	cluster.WaitUntilHealthy()
 
-	after := c.Addrs()
-	if len(after) != 3 || after[1] != before[1] {
-		t.Errorf("got nodes %v after %v, want one more and the same addresses", after, before)
+	after := cluster.Addrs()
+	if len(after) != 3 {
+		t.Fatalf("got the nodes %v, want 3", after)
+	}
+	if after[1] != before[1] {
+		t.Errorf("the restarted node has the address %s, want its old address %s", after[1], before[1])
 	}
 }
 
-func TestGatewayConfigIsValid(t *testing.T) {
+func TestConfigWithEverythingOnIsValid(t *testing.T) {
 	t.Parallel()
-	e := &Env{Upstream: "127.0.0.1:1003", Redis: &harness.Redis{Addr: "127.0.0.1:1002"}}
-	f := func(routes, userLimit int) {
-		t.Helper()
-		t.Run(testutil.CaseName(routes, userLimit), func(t *testing.T) {
-			c := e.EverythingOn(routes, userLimit)
-			c.Port = 1000
-			c.AdminPort = 1001
-			c.NoClusterKey = true
-			cfg, err := config.Parse([]byte(c.YAML()), os.LookupEnv)
+	env := &Env{Upstream: "127.0.0.1:1003", Redis: &harness.Redis{Addr: "127.0.0.1:1002"}}
+	tests := []struct {
+		name      string
+		routes    int
+		userLimit int // in requests per second; 0: limits that are never hit
+	}{
+		{name: "one route", routes: 1},
+		{name: "a limit for each user", routes: 1, userLimit: 100},
+		{name: "three routes", routes: 3},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			generated := env.EverythingOn(test.routes, test.userLimit)
+			generated.Port = 1000
+			generated.AdminPort = 1001
+			generated.NoClusterKey = true
+
+			parsed, err := config.Parse([]byte(generated.YAML()), os.LookupEnv)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if len(cfg.Routes) != routes || cfg.Server.Port != 1000 {
-				t.Errorf("got %d routes and port %d", len(cfg.Routes), cfg.Server.Port)
+
+			if len(parsed.Routes) != test.routes {
+				t.Errorf("got %d routes, want %d", len(parsed.Routes), test.routes)
+			}
+			if parsed.Server.Port != 1000 {
+				t.Errorf("got port %d, want 1000", parsed.Server.Port)
 			}
 		})
 	}
-	f(1, 0)
-	f(1, 100)
-	f(3, 0)
 }

@@ -11,15 +11,21 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/system/bench/results"
 )
 
+// The published tables and plots are rendered from the recorded measurements, and must not be edited by hand.
 func TestPagesMatchTheData(t *testing.T) {
 	t.Chdir(harness.Path("."))
 	runs, err := load(dataFile)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	files, err := render(runs)
 	if err != nil {
 		t.Fatal(err)
+	}
+
+	if len(files) == 0 {
+		t.Fatal("no files were rendered")
 	}
 	for path, want := range files {
 		if got, _ := os.ReadFile(path); string(got) != want {
@@ -29,56 +35,76 @@ func TestPagesMatchTheData(t *testing.T) {
 }
 
 func TestOnlyRunsThatPassedAtOneCommitAreRendered(t *testing.T) {
-	good := run{Commit: "abc", Programs: map[string]string{"nginx": "1.0.0"}}
-	for want, last := range map[string]run{
-		"transfers has failed": {Commit: good.Commit, Programs: good.Programs, Failed: true},
-		"uncommitted changes":  {Commit: "abc-dirty", Programs: good.Programs},
-		"at commit def":        {Commit: "def", Programs: good.Programs},
-		"with other programs":  {Commit: good.Commit},
-		"lacks":                good, // it has no measurements
-	} {
-		t.Run(want, func(t *testing.T) {
+	programs := map[string]string{"nginx": "1.0.0"}
+	good := run{Commit: "abc", Programs: programs}
+
+	// Every part of the report has a good run, except the part "transfers".
+	f := func(name string, transfers run, wantError string) {
+		t.Helper()
+		t.Run(name, func(t *testing.T) {
 			t.Chdir(harness.Path("."))
 			runs := map[string]run{}
-			for _, p := range parts {
-				runs[p.name] = good
+			for _, part := range parts {
+				runs[part.name] = good
 			}
-			runs["transfers"] = last
-			if files, err := render(runs); len(files) > 0 || err == nil || !strings.Contains(err.Error(), want) {
-				t.Errorf("got %d files and %.200v", len(files), err)
+			runs["transfers"] = transfers
+
+			files, err := render(runs)
+
+			if err == nil || !strings.Contains(err.Error(), wantError) {
+				t.Errorf("got the error %.200v, want %q in it", err, wantError)
+			}
+			if len(files) > 0 {
+				t.Errorf("got %d files, want none", len(files))
 			}
 		})
 	}
+	f("a failed run", run{Commit: "abc", Programs: programs, Failed: true}, "transfers has failed")
+	f("a changed working tree", run{Commit: "abc-dirty", Programs: programs}, "uncommitted changes")
+	f("another commit", run{Commit: "def", Programs: programs}, "at commit def")
+	f("without nginx", run{Commit: "abc"}, "with other programs")
+	f("all runs agree, but have no measurements", good, "lacks")
 }
 
 func TestTablesNameVersionsAndLeaveOutMissingProxies(t *testing.T) {
-	r := report{runs: map[string]run{"requests": {
+	withoutTraefik := report{runs: map[string]run{"requests": {
 		Programs: map[string]string{"nginx": "1.2.3", "caddy": "4.5.6"},
 		Values:   map[string][]float64{results.Key(fullLoad, "Caddy", cpu): {1}},
 	}}}
-	for _, table := range []string{r.summary(), r.requests(), r.workloads()} {
-		if !strings.Contains(table, "nginx 1.2.3") || !strings.Contains(table, "Caddy 4.5.6") ||
-			strings.Contains(table, "Traefik") {
-			t.Errorf("want the versions of nginx and Caddy, and no Traefik:\n%s", table)
+
+	tables := []string{withoutTraefik.summary(), withoutTraefik.requests(), withoutTraefik.workloads()}
+
+	for _, table := range tables {
+		if !strings.Contains(table, "nginx 1.2.3") || !strings.Contains(table, "Caddy 4.5.6") {
+			t.Errorf("the table lacks the version of nginx or Caddy:\n%s", table)
+		}
+		if strings.Contains(table, "Traefik") {
+			t.Errorf("the table names Traefik, which was not measured:\n%s", table)
 		}
 	}
 }
 
+// Measuring all parts takes 20 minutes, so one that fails must not cost the results of the others.
 func TestFailingPartLosesNoResults(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "report.json")
 	old := run{Date: "yesterday", Values: map[string][]float64{"x": {1}}}
 	if err := save(path, map[string]run{"crashes": old, "not selected": old, "passes": old}); err != nil {
 		t.Fatal(err)
 	}
+
+	// Each part is a command, which records its values by appending JSON to a file.
 	const record = `echo '{"x": [2, -0.5]}' >>"$` + results.FileVariable + `"`
-	err := measure(path, []part{
+	selected := []part{
 		{name: "crashes", command: []string{"false"}},
 		{name: "fails a check", command: []string{"sh", "-c", record + "; false"}},
 		{name: "passes", command: []string{"sh", "-c", record}},
-	}, func() (run, error) { return run{Date: "today"}, nil })
-	if err == nil {
+	}
+	beginRun := func() (run, error) { return run{Date: "today"}, nil }
+	if err := measure(path, selected, beginRun); err == nil {
 		t.Error("the failures were not reported")
 	}
+
+	// A part that has recorded nothing keeps its old run.
 	values := map[string][]float64{"x": {2, -0.5}}
 	want := map[string]run{
 		"crashes":       old,

@@ -8,6 +8,7 @@ import (
 	"testing"
 )
 
+// write writes a file, and creates its directory if necessary.
 func write(t *testing.T, path, text string) {
 	t.Helper()
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -18,17 +19,25 @@ func write(t *testing.T, path, text string) {
 	}
 }
 
+// Results name the commit that was measured. Changed code makes that name wrong, but the files that the benchmarks
+// themselves write do not.
 func TestOnlyPublishedFilesMayChange(t *testing.T) {
 	if _, err := exec.LookPath("git"); err != nil {
 		t.Skip("git is not installed")
 	}
+
+	// A repository has one commit, with code and with published results.
 	root := t.TempDir()
 	t.Chdir(root)
 	t.Setenv("GIT_CONFIG_GLOBAL", os.DevNull)
-	files := []string{
-		"main.go", "README.md", "docs/images/proxies.svg", "tests/system/bench/report.json", "tests/system/bench/soak/RESULTS.md",
+	published := []string{
+		"README.md",
+		"docs/images/proxies.svg",
+		"tests/system/bench/report.json",
+		"tests/system/bench/soak/RESULTS.md",
 	}
-	for _, path := range files {
+	write(t, "main.go", "old")
+	for _, path := range published {
 		write(t, path, "old")
 	}
 	for _, args := range []string{"init", "add .", "-c user.name=a -c user.email=a@example.com commit -m first"} {
@@ -36,20 +45,25 @@ func TestOnlyPublishedFilesMayChange(t *testing.T) {
 			t.Fatalf("git %s: %v: %s", args, err, out)
 		}
 	}
-	for _, path := range files[1:] {
+
+	// New results leave the commit clean.
+	for _, path := range published {
 		write(t, path, "new")
 	}
 	t.Chdir("tests/system/bench/soak") // as go test does
 	commit, err := Commit()
 	if err != nil || len(commit) != 12 {
-		t.Fatalf("with new results: got %q, %v", commit, err)
+		t.Fatalf("with new results: got %q, %v, want a hash of 12 digits", commit, err)
 	}
+
+	// New code does not.
 	write(t, filepath.Join(root, "main.go"), "new")
 	if got, err := Commit(); err == nil || got != commit+"-dirty" {
-		t.Errorf("with new code: got %q, %v", got, err)
+		t.Errorf("with new code: got %q, %v, want %s-dirty and an error", got, err, commit)
 	}
 }
 
+// failedRun is a benchmark that has failed.
 type failedRun struct{ testing.TB }
 
 func (failedRun) Failed() bool { return true }
@@ -59,27 +73,33 @@ func TestFailedRunPublishesNothing(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "RESULTS.md")
 	sections := map[string]string{"x": "new\n"}
 	write(t, file, old)
-	Run{tb: failedRun{t}, file: file}.Publish("new")
-	Run{tb: failedRun{t}, file: file}.PublishSections(sections)
+
+	failed := Run{tb: failedRun{t}, file: file}
+	failed.Publish("new")
+	failed.PublishSections(sections)
 	if got, _ := os.ReadFile(file); string(got) != old {
-		t.Errorf("after a failed run: got %q", got)
+		t.Errorf("after a failed run: got %q, want %q", got, old)
 	}
-	Run{tb: t, file: file}.PublishSections(sections)
-	if got, _ := os.ReadFile(file); string(got) != strings.Replace(old, "old", "new", 1) {
-		t.Errorf("after a run that passed: got %q", got)
+
+	passed := Run{tb: t, file: file}
+	passed.PublishSections(sections)
+	const want = "<!-- x -->\nnew\n<!-- /x -->\n"
+	if got, _ := os.ReadFile(file); string(got) != want {
+		t.Errorf("after a run that passed: got %q, want %q", got, want)
 	}
 }
 
+// A comparison with an old release of Caddy or Traefik would be unfair.
 func TestOutdatedProxyHasNoVersion(t *testing.T) {
-	for _, c := range []struct{ program, output, want string }{
-		{"nginx", "nginx version: nginx/1.22.1", "1.22.1"},
-		{"caddy", "v2.11.9 h1:abc=", "2.11.9"},
-		{"caddy", "2.6.2", ""},
-		{"traefik", "Version: dev\nGo version: go1.26.8", ""},
-		{"traefik", "", ""},
-	} {
-		if got := parseVersion(c.program, c.output); got != c.want {
-			t.Errorf("%s, %q: got %q, want %q", c.program, c.output, got, c.want)
+	f := func(program, output, want string) {
+		t.Helper()
+		if got := parseVersion(program, output); got != want {
+			t.Errorf("parseVersion(%q, %q) = %q, want %q", program, output, got, want)
 		}
 	}
+	f("nginx", "nginx version: nginx/1.22.1", "1.22.1")
+	f("caddy", "v2.11.9 h1:abc=", "2.11.9")
+	f("caddy", "2.6.2", "")                                // older than 2.11
+	f("traefik", "Version: dev\nGo version: go1.26.8", "") // the only number is Go's, and older than 3.7
+	f("traefik", "", "")
 }

@@ -5,9 +5,10 @@ import (
 	"testing"
 )
 
-func TestReport(t *testing.T) {
+func TestReportWritesMarkdownAndCopiesItToProgress(t *testing.T) {
 	var progress strings.Builder
 	report := Report{Progress: &progress}
+
 	report.AddParagraph("# Title")
 	report.AddParagraph("%d nodes.\n", 3)
 	report.BeginTable("name", AlignRight("value"))

@@ -6,35 +6,37 @@ import (
 	"time"
 )
 
-func TestSpread(t *testing.T) {
+func TestSpreadShowsMedianAndRange(t *testing.T) {
 	seconds := []time.Duration{3 * time.Second, time.Second, 2 * time.Second}
 	if got := SpreadOf(seconds, time.Duration.Seconds).Format("%.0f"); got != "2 (1–3)" {
 		t.Errorf("got %q, want 2 (1–3)", got)
 	}
 }
 
-func TestNumber(t *testing.T) {
-	for want, value := range map[string]float64{
-		"0":         0,
-		"0.123":     0.1234,
-		"99.5":      99.46,
-		"999":       999,
-		"1,000":     999.6,
-		"1,234,067": 1_234_067,
-		"–":         math.NaN(),
-	} {
+func TestNumberIsRoundedAndGroupedForTables(t *testing.T) {
+	f := func(value float64, want string) {
+		t.Helper()
 		if got := Number(value); got != want {
-			t.Errorf("%v: got %q, want %q", value, got, want)
+			t.Errorf("Number(%v) = %q, want %q", value, got, want)
 		}
 	}
+	f(0, "0")
+	f(0.1234, "0.123")
+	f(99.46, "99.5")
+	f(999, "999")
+	f(999.6, "1,000")
+	f(1_234_067, "1,234,067")
+	f(math.NaN(), "–")
 }
 
-func TestReplace(t *testing.T) {
-	const before, after = "above\n<!-- x -->\n", "<!-- /x -->\nbelow\n"
-	if got, err := Replace(before+"old\n"+after, "x", "new\n"); err != nil || got != before+"new\n"+after {
-		t.Errorf("got %q, %v", got, err)
+func TestReplaceChangesOnlyTheNamedSection(t *testing.T) {
+	const page = "above\n<!-- x -->\nold\n<!-- /x -->\nbelow\n"
+	const want = "above\n<!-- x -->\nnew\n<!-- /x -->\nbelow\n"
+
+	if got, err := Replace(page, "x", "new\n"); err != nil || got != want {
+		t.Errorf("got %q, %v, want %q", got, err, want)
 	}
-	if _, err := Replace(before+"old\n"+after, "y", "new\n"); err == nil {
-		t.Error("replaced a section with another name")
+	if _, err := Replace(page, "y", "new\n"); err == nil {
+		t.Error("got no error for a section that the page does not have")
 	}
 }

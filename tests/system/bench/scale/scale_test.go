@@ -7,37 +7,51 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/system/bench/benchenv"
 	"github.com/go-api-gateway-pro/gateway/tests/system/bench/results"
 )
 
 func TestRoutesAndUsersAreUsedRoundRobin(t *testing.T) {
 	t.Parallel()
-	w := &workload{cluster: &benchenv.Cluster{}, size: size{routes: 10, users: 3}, tokens: []string{"a", "b", "c"}}
-	first := string(w.load().Request(0))
-	if want := "GET /route/0/x HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer a\r\n\r\n"; first != want {
-		t.Errorf("got %q, want %q", first, want)
+	work := &workload{
+		cluster: &benchenv.Cluster{},
+		size:    size{routes: 10, users: 3},
+		tokens:  []string{"a", "b", "c"},
 	}
-	next := string(w.load().Request(0)) // another load continues
-	if !strings.Contains(next, "/route/1/") || !strings.Contains(next, "Bearer b") {
-		t.Errorf("second request: %q", next)
+
+	// The second load continues where the first has stopped.
+	const node = 0
+	first := string(work.load().Request(node))
+	second := string(work.load().Request(node))
+
+	if want := "GET /route/0/x HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer a\r\n\r\n"; first != want {
+		t.Errorf("first request: got %q, want %q", first, want)
+	}
+	if want := "GET /route/1/x HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer b\r\n\r\n"; second != want {
+		t.Errorf("second request: got %q, want %q", second, want)
 	}
 }
 
 func TestRowHasTheColumnsOfTheTable(t *testing.T) {
 	t.Parallel()
-	o := cost{cpu: 91.26, scripts: 0.0412, redisCPU: 3, mib: 30.7, page: 2_000_000, scrape: 12 * time.Millisecond}
-	o.P50 = 200 * time.Microsecond
-	o.P99 = 3 * time.Millisecond
+	measured := cost{
+		cpu:      91.26,
+		scripts:  0.0412,
+		redisCPU: 3,
+		mib:      30.7,
+		page:     2_000_000, // bytes of the metrics page: 1,953 KiB
+		scrape:   12 * time.Millisecond,
+	}
+	measured.P50 = 200 * time.Microsecond
+	measured.P99 = 3 * time.Millisecond
 
 	var report results.Report
 	measureSizes(t, nil, &report, nil, nil) // without numbers, it only adds the header
-	report.AddRow(o.row(grouped(10_000))...)
+	report.AddRow(measured.row(grouped(10_000))...)
 
 	lines := strings.Split(report.String(), "\n")
 	header := lines[0]
-	row := lines[2]
+	row := lines[2] // below the header and its rule
 	if want := "| 10,000 | 91.3 µs | 0.04 | 3.0 µs | 0.2 ms | 3.0 ms | 31 MiB | 1,953 KiB in 12.0 ms |"; row != want {
 		t.Errorf("got %q, want %q", row, want)
 	}
@@ -46,20 +60,42 @@ func TestRowHasTheColumnsOfTheTable(t *testing.T) {
 	}
 }
 
-func TestChecks(t *testing.T) {
-	t.Parallel()
-	f := func(name string, failed []string, want string) {
-		t.Helper()
-		t.Run(testutil.CaseName(name), func(t *testing.T) {
-			if (want == "" && len(failed) > 0) || (want != "" && (len(failed) != 1 || !strings.Contains(failed[0], want))) {
-				t.Errorf("failed %q, want %q", failed, want)
-			}
-		})
+// checkFailure wants one failure that contains the text want, or none if want is empty.
+func checkFailure(t *testing.T, name string, failures []string, want string) {
+	t.Helper()
+	if want == "" {
+		if len(failures) > 0 {
+			t.Errorf("%s: got the failures %q, want none", name, failures)
+		}
+		return
 	}
-	f("1.45 times the scripts", checkNodes(cost{scripts: .04}, cost{scripts: .058}), "")
-	f("1.55 times the scripts", checkNodes(cost{scripts: .04}, cost{scripts: .062}), "1.55")
-	f("259 MiB", checkUsers(cost{mib: 30}, cost{mib: 289}), "")
-	f("261 MiB", checkUsers(cost{mib: 30}, cost{mib: 291}), "261 MiB")
-	f("4.5 % more memory", checkGrowth([]sample{{1, 40}, {2, 44}, {3, 43}, {4, 46}}), "")
-	f("6.8 % more memory", checkGrowth([]sample{{1, 40}, {2, 44}, {3, 43}, {4, 47}}), "47.0 MiB")
+	if len(failures) != 1 || !strings.Contains(failures[0], want) {
+		t.Errorf("%s: got the failures %q, want one with %q", name, failures, want)
+	}
+}
+
+func TestThirtyNodesMayNeedHalfAsManyScriptsAgainAsThree(t *testing.T) {
+	t.Parallel()
+	threeNodes := cost{scripts: .04} // Redis scripts per request
+
+	checkFailure(t, "1.45 times the scripts", checkNodes(threeNodes, cost{scripts: .058}), "")
+	checkFailure(t, "1.55 times the scripts", checkNodes(threeNodes, cost{scripts: .062}), "1.55")
+}
+
+func TestMillionUsersMayAdd260MiB(t *testing.T) {
+	t.Parallel()
+	fewUsers := cost{mib: 30}
+
+	checkFailure(t, "259 MiB more", checkUsers(fewUsers, cost{mib: 30 + 259}), "")
+	checkFailure(t, "261 MiB more", checkUsers(fewUsers, cost{mib: 30 + 261}), "261 MiB")
+}
+
+// The peak in the second half of the samples is compared with the peak in the first half, which is 44 MiB here.
+func TestMemoryMayGrowByFivePercent(t *testing.T) {
+	t.Parallel()
+	steady := []sample{{mib: 40}, {mib: 44}, {mib: 43}, {mib: 46}}
+	growing := []sample{{mib: 40}, {mib: 44}, {mib: 43}, {mib: 47}}
+
+	checkFailure(t, "4.5 % more memory", checkGrowth(steady), "")
+	checkFailure(t, "6.8 % more memory", checkGrowth(growing), "47.0 MiB")
 }
