@@ -21,10 +21,10 @@ type resource struct {
 const maxGrowth = 0.10
 
 var resources = []resource{
-	{"resident memory, MiB", "process_resident_memory_bytes", 1 << 20, 6, 0},
-	{"heap after a collection, MiB", "go_memstats_heap_alloc_bytes", 1 << 20, 4, 0},
-	{"goroutines", "go_goroutines", 1, 100, 10},
-	{"file descriptors", "process_open_fds", 1, 100, 10},
+	{name: "resident memory, MiB", metric: "process_resident_memory_bytes", unit: 1 << 20, slack: 6},
+	{name: "heap after a collection, MiB", metric: "go_memstats_heap_alloc_bytes", unit: 1 << 20, slack: 4},
+	{name: "goroutines", metric: "go_goroutines", unit: 1, slack: 100, atRest: 10},
+	{name: "file descriptors", metric: "process_open_fds", unit: 1, slack: 100, atRest: 10},
 }
 
 // sample has the value of each resource at a time of the run.
@@ -33,7 +33,7 @@ type sample struct {
 	values []float64
 }
 
-// takeSample collects the garbage first.
+// takeSample reads the resources of a node, after a garbage collection.
 func takeSample(n *harness.Node, began time.Time) sample {
 	n.AdminRequest("GET", "/debug/pprof/heap?gc=1", "")
 	metrics := n.Metrics()
@@ -73,7 +73,9 @@ func (o *observed) growth(res resource) growth {
 	g := growth{resource: res, before: o.before.values[n], after: o.after.values[n]}
 	if fifth := len(o.samples) / 5; fifth > 0 {
 		warm := o.samples[fifth:]
-		g.warm, g.end, g.perHour = lowerQuartile(warm[:fifth], n), lowerQuartile(warm[len(warm)-fifth:], n), slopePerHour(warm, n)
+		g.warm = lowerQuartile(warm[:fifth], n)
+		g.end = lowerQuartile(warm[len(warm)-fifth:], n)
+		g.perHour = slopePerHour(warm, n)
 	}
 	return g
 }
@@ -86,9 +88,11 @@ func (g growth) holds() bool {
 }
 
 func (g growth) String() string {
-	return fmt.Sprintf("%s: %.1f when warm, %.1f at the end; %.1f before, %.1f after the load", g.name, g.warm, g.end, g.before, g.after)
+	return fmt.Sprintf("%s: %.1f when warm, %.1f at the end; %.1f before, %.1f after the load",
+		g.name, g.warm, g.end, g.before, g.after)
 }
 
+// lowerQuartile returns the lower quartile of resource n in the samples.
 func lowerQuartile(samples []sample, n int) float64 {
 	var all []float64
 	for _, s := range samples {
@@ -98,6 +102,7 @@ func lowerQuartile(samples []sample, n int) float64 {
 	return all[len(all)/4]
 }
 
+// slopePerHour returns the slope of the least-squares line through the values of resource n.
 func slopePerHour(samples []sample, n int) float64 {
 	var meanTime, meanValue, covariance, variance float64
 	for _, s := range samples {
@@ -111,7 +116,8 @@ func slopePerHour(samples []sample, n int) float64 {
 	return covariance / variance
 }
 
-// halfHour has a sample each ten seconds. All resources have the same values.
+// halfHour returns a run of 180 samples, ten seconds apart. In sample i every resource has value(i). Before and after
+// the load, every resource has the value 20.
 func halfHour(value func(i int) float64) *observed {
 	all := func(v float64) []float64 { return slices.Repeat([]float64{v}, len(resources)) }
 	o := &observed{before: sample{values: all(20)}, after: sample{values: all(20)}}
@@ -121,40 +127,88 @@ func halfHour(value func(i int) float64) *observed {
 	return o
 }
 
-func TestGrowth(t *testing.T) {
-	f := func(name string, want bool, value func(i int) float64) {
-		t.Helper()
-		t.Run(name, func(t *testing.T) {
+// A resource has grown if its lower quartile in the last fifth of the run (samples 144 to 179) is above the one in the
+// second fifth (36 to 71), both by more than 10 % and by more than the resource's slack, which is 100 at most.
+func TestOnlyLastingGrowthIsALeak(t *testing.T) {
+	tests := []struct {
+		name     string
+		value    func(sample int) float64
+		wantLeak bool
+	}{
+		{
+			name:  "constant",
+			value: func(int) float64 { return 50 },
+		},
+		{
+			name:  "a warm-up from 100 towards 500",
+			value: func(i int) float64 { return 500 - 400/float64(1+i) },
+		},
+		{
+			name:  "a peak in the last sample",
+			value: func(i int) float64 { return 50 + 1000*float64(i/179) },
+		},
+		{
+			name:  "up and down",
+			value: func(i int) float64 { return 50 + float64(i%9) },
+		},
+		{
+			name:     "one more in each sample",
+			value:    func(i int) float64 { return 50 + float64(i) },
+			wantLeak: true, // from 95 to 203
+		},
+		{
+			name:     "a large value grows by a fifth",
+			value:    func(i int) float64 { return 1000 + 2*float64(i) },
+			wantLeak: true, // from 1,090 to 1,306
+		},
+		{
+			name:     "a step at sample 100",
+			value:    func(i int) float64 { return 50 + 150*float64(i/100) },
+			wantLeak: true, // from 50 to 200
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			node := halfHour(test.value)
+
 			for _, resource := range resources {
-				if g := halfHour(value).growth(resource); g.holds() != want {
-					t.Errorf("%s: holds is %t, want %t", g, g.holds(), want)
+				growth := node.growth(resource)
+				if leaks := !growth.holds(); leaks != test.wantLeak {
+					t.Errorf("%s: is a leak: %t, want %t", growth, leaks, test.wantLeak)
 				}
 			}
 		})
 	}
-	f("constant", true, func(int) float64 { return 50 })
-	f("warm-up", true, func(i int) float64 { return 500 - 400/float64(1+i) })
-	f("one peak", true, func(i int) float64 { return 50 + 1000*float64(i/179) })
-	f("up and down", true, func(i int) float64 { return 50 + float64(i%9) })
-	f("leak", false, func(i int) float64 { return 50 + float64(i) })
-	f("leak of a large value", false, func(i int) float64 { return 1000 + 2*float64(i) })
-	f("late step", false, func(i int) float64 { return 50 + 150*float64(i/100) })
 }
 
-// Memory may remain after the load. Goroutines and file descriptors may not.
-func TestGrowthAfterLoad(t *testing.T) {
-	o := halfHour(func(int) float64 { return 50 })
-	for n, res := range resources {
-		o.after.values[n] = 31
-		if g, want := o.growth(res), res.atRest == 0; g.holds() != want {
-			t.Errorf("%s: holds is %t, want %t", g, g.holds(), want)
+// Nodes remember their clients, so memory may remain after the load. Goroutines and file descriptors may not.
+func TestOnlyMemoryMayRemainAfterTheLoad(t *testing.T) {
+	node := halfHour(func(int) float64 { return 50 })
+	for i := range resources {
+		node.after.values[i] = 31 // 20 before the load, the 10 that may remain, and one too many
+	}
+
+	wantLeak := map[string]bool{
+		"resident memory, MiB":         false,
+		"heap after a collection, MiB": false,
+		"goroutines":                   true,
+		"file descriptors":             true,
+	}
+	for _, resource := range resources {
+		growth := node.growth(resource)
+		if leaks := !growth.holds(); leaks != wantLeak[resource.name] {
+			t.Errorf("%s: is a leak: %t, want %t", growth, leaks, wantLeak[resource.name])
 		}
 	}
 }
 
 func TestSlopeIsPerHour(t *testing.T) {
-	g := halfHour(func(i int) float64 { return 7 + float64(i)/360 }).growth(resources[0]) // an hour has 360 samples
-	if math.Abs(g.perHour-1) > 1e-6 {
-		t.Errorf("got %v per hour, want 1", g.perHour)
+	const samplesPerHour = 360
+	node := halfHour(func(i int) float64 { return 7 + float64(i)/samplesPerHour })
+
+	got := node.growth(resources[0]).perHour
+
+	if math.Abs(got-1) > 1e-6 {
+		t.Errorf("got %v per hour, want 1", got)
 	}
 }

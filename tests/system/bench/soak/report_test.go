@@ -24,10 +24,14 @@ func (r *run) problems() []string {
 	for _, l := range r.loads {
 		i := slices.IndexFunc(l.results, func(r harness.Result) bool { return r.Status != http.StatusOK })
 		if i >= 0 {
-			all = append(all, fmt.Sprintf("%s: %d failed, first %+v", l.name, len(l.results)-l.results.Count(http.StatusOK), l.results[i]))
+			failed := len(l.results) - l.results.Count(http.StatusOK)
+			all = append(all, fmt.Sprintf("%s: %d failed, first %+v", l.name, failed, l.results[i]))
 		}
-		if wanted := 0.9 * float64(l.Rate) * duration.Seconds(); l.Rate > 1 && float64(len(l.results)) < wanted {
-			all = append(all, fmt.Sprintf("%s: only %d requests could be sent, want %.0f", l.name, len(l.results), wanted))
+
+		sent := len(l.results)
+		wanted := 0.9 * float64(l.Rate) * duration.Seconds()
+		if l.Rate > 1 && float64(sent) < wanted {
+			all = append(all, fmt.Sprintf("%s: only %d requests could be sent, want %.0f", l.name, sent, wanted))
 		}
 	}
 	for i := range r.nodes {
@@ -89,6 +93,7 @@ func (r *run) writeReport(report *results.Report) {
 	}
 }
 
+// verdict returns the last column of the table of resources.
 func (g growth) verdict() string {
 	switch {
 	case *duration < minDuration:

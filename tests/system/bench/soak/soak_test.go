@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -34,6 +33,8 @@ func TestMain(m *testing.M) {
 	harness.Main(m)
 }
 
+// BenchmarkSoak looks for leaks. It keeps a cluster under load, by default for half an hour, while upstreams restart
+// and the configuration changes. No request may fail, and no node's memory, goroutines or file descriptors may grow.
 func BenchmarkSoak(b *testing.B) {
 	harness.Require(b, "soak", "redis-server")
 	if testing.Short() {
@@ -41,19 +42,21 @@ func BenchmarkSoak(b *testing.B) {
 	}
 	command := fmt.Sprintf("make bench-soak DURATION=%s RATE=%d", *duration, *rate)
 	experiment := results.Begin(b, *resultsFile, command, "redis-server")
-	r := soak(b)
+
+	observations := soak(b)
 
 	report := &results.Report{Progress: os.Stdout} // b.Log would truncate it
 	report.AddParagraph("# Soak")
 	report.AddParagraph("%s", experiment.Conditions)
-	r.writeReport(report)
+	observations.writeReport(report)
 
-	for _, l := range r.loads {
-		if l.results.Count(http.StatusOK) == 0 {
-			b.Fatalf("%s: none of %d requests succeeded", l.name, len(l.results))
+	for _, load := range observations.loads {
+		if load.results.Count(http.StatusOK) == 0 {
+			b.Fatalf("%s: none of %d requests succeeded", load.name, len(load.results))
 		}
 	}
-	if !testing.Short() && len(r.problems()) > 0 {
+	// A short run only shows that the benchmark works. The report lists the problems.
+	if !testing.Short() && len(observations.problems()) > 0 {
 		b.Fail()
 	}
 	experiment.Publish(report.String())
@@ -73,18 +76,30 @@ func startCluster(tb testing.TB) *benchenv.Cluster {
 		return benchenv.LaunchWithLog(tb, config, os.DevNull) // an access log of half an hour is large
 	}
 
-	pool := fmt.Sprintf(`upstreams: [{url: %q}, {url: %q}], retry: {attempts: 3, backoff_ms: 20}, breaker: {open_ms: 500}`,
-		c.Upstreams[0].URL, c.Upstreams[1].URL)
+	sections := fmt.Sprintf(`
+global_rate_limit: {rps: 100000}
+routes:
+  - path: "/users/*"
+    upstreams: [{url: %[1]q}, {url: %[2]q}]
+    auth_required: true
+    rate_limit: {rps: 100, burst: 150, key_by: user}
+    retry: {attempts: 3, backoff_ms: 20}
+    breaker: {open_ms: 500}
+  - path: "/public/*"
+    upstreams: [{url: %[1]q}, {url: %[2]q}]
+    rate_limit: {rps: 200, burst: 250, key_by: ip}
+    retry: {attempts: 3, backoff_ms: 20}
+    breaker: {open_ms: 500}
+  - path: "/streams/*"
+    upstream: %[3]q
+    strip_prefix: "/streams"
+    stream_requests: true
+`, c.Upstreams[0].URL, c.Upstreams[1].URL, c.Upstreams[2].URL)
 	c.Configure(size, harness.Config{
 		Server:       `trusted_proxies: ["127.0.0.1"], max_connections_per_client: unlimited, drain_delay_ms: 0`,
 		Redis:        c.Redis.Addr,
 		RedisTimeout: 50,
-		Global:       "rps: 100000",
-		Routes: []string{
-			`path: "/users/*", auth_required: true, rate_limit: {rps: 100, burst: 150, key_by: user}, ` + pool,
-			`path: "/public/*", rate_limit: {rps: 200, burst: 250, key_by: ip}, ` + pool,
-			`path: "/streams/*", strip_prefix: "/streams", stream_requests: true, upstream: "` + c.Upstreams[2].URL + `"`,
-		},
+		Sections:     sections,
 	})
 
 	c.Start(size)
@@ -92,7 +107,7 @@ func startCluster(tb testing.TB) *benchenv.Cluster {
 	return c
 }
 
-// reload gives all nodes another configuration and waits until they use it.
+// reload gives all nodes their first configuration with one more route, and waits until they use it.
 func (r *run) reload() {
 	c := r.cluster
 	c.TB.Helper()
@@ -101,7 +116,7 @@ func (r *run) reload() {
 	loads := fmt.Sprintf(`loads="%d"`, r.reloads+1) // each node counts its configurations from 1
 	for i, n := range c.Nodes {
 		next := c.Configs[i]
-		next.Routes = append(slices.Clone(next.Routes), fmt.Sprintf(`path: "/%d", upstream: %q`, r.reloads, c.Upstreams[0].URL))
+		next.Sections += fmt.Sprintf("  - {path: \"/%d\", upstream: %q}\n", r.reloads, c.Upstreams[0].URL)
 		n.Replace(next.YAML())
 		testutil.Eventually(c.TB, n.Addr+" uses the next configuration", func() bool {
 			return n.Metrics().Sum("gateway_config_info", loads) == 1
@@ -167,6 +182,7 @@ func (r *run) newLoads() []*load {
 	}
 }
 
+// fromNewAddress makes request i come from a client address of its own.
 func fromNewAddress(i int, req *http.Request) {
 	req.Header.Set("X-Forwarded-For", netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)}).String())
 }
@@ -175,7 +191,8 @@ func fromNewAddress(i int, req *http.Request) {
 // and closes the connection. It returns how often that succeeded, and what failed.
 func useWebSockets(ctx context.Context, nodes []*harness.Node) (succeeded int, failed []string) {
 	const (
-		hello    = "\x81\x85\x00\x00\x00\x00hello\x88\x80\x00\x00\x00\x00" // a text frame and a close frame, masked with zeros
+		// A text frame and a close frame, masked with zeros.
+		hello    = "\x81\x85\x00\x00\x00\x00hello\x88\x80\x00\x00\x00\x00"
 		response = "\x81\x05hello\x88\x00"
 	)
 	for i := 0; harness.Sleep(ctx, time.Second); i++ {
@@ -243,8 +260,9 @@ func soak(tb testing.TB) *run {
 	for i, n := range c.Nodes {
 		r.nodes[i].before = takeSample(n, began)
 	}
-	// A burst of addresses fills the per-client tables of the nodes, which would otherwise grow for a quarter of an hour.
-	// It has a count instead of a duration, so that a busy machine fills them too.
+
+	// A burst of addresses fills the per-client tables of the nodes, which would otherwise grow for a quarter of an
+	// hour. It has a count instead of a duration, so that a busy machine fills them too.
 	addresses := size * maxClients
 	if *duration < minDuration {
 		addresses = 100
@@ -265,6 +283,8 @@ func soak(tb testing.TB) *run {
 	}
 	running.Go(func() { r.restarts = restartInTurn(ctx, c.Upstreams[:2], min(3*time.Minute, *duration/3)) })
 	running.Go(func() { r.sockets, r.socketErrors = useWebSockets(ctx, c.Nodes) })
+
+	// Until the load ends, take samples and reload the nodes.
 	nextReload := began
 	for harness.Sleep(ctx, min(10*time.Second, *duration/30)) {
 		for i, n := range c.Nodes {
@@ -276,6 +296,7 @@ func soak(tb testing.TB) *run {
 		}
 	}
 	running.Wait()
+
 	for i, n := range c.Nodes {
 		r.nodes[i].waitForRest(n, began)
 	}
