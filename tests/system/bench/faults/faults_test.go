@@ -67,10 +67,12 @@ func unnoticedWithStaggeredReturn() guarantee {
 	return guarantee{stall: second, admitted: 1, fullBuckets: 1.25}
 }
 
-// Faults of a node affect the last one, faults of an upstream the first of the two that share a route.
-
+// faults returns all faults. Those of a node affect the last node, and those of an upstream the first of the two
+// upstreams that share a route.
 func faults() []fault {
-	return slices.Concat(redisFaults(), nodeFaults(), partitions(), upstreamFaults(), otherFaults(), clockFaults(), operations())
+	return slices.Concat(
+		redisFaults(), nodeFaults(), partitions(), upstreamFaults(), otherFaults(), clockFaults(), operations(),
+	)
 }
 
 // shortFaults are small enough for a busy machine.
@@ -83,6 +85,7 @@ func shortFaults() []fault {
 	return short
 }
 
+// redisFaults make Redis unusable for all nodes, which then limit locally.
 func redisFaults() []fault {
 	setFault := func(f harness.Fault, ratio float64) func(*testbed) {
 		return func(t *testbed) { t.SetRedisFault(f, ratio) }
@@ -139,6 +142,7 @@ func redisFaults() []fault {
 	}
 }
 
+// nodeFaults stop the last node, or take a resource from it.
 func nodeFaults() []fault {
 	return []fault{
 		{
@@ -169,13 +173,16 @@ func nodeFaults() []fault {
 		},
 		{
 			// New connections wait behind the slow requests, of which the node serves 64 at a time.
-			name:       "node out of file descriptors",
-			needs:      setup{fewDescriptors: true},
-			duration:   8 * second,
-			guarantee:  guarantee{stall: 7 * second, admitted: 1.02, fullBuckets: 1},
-			inject:     (*testbed).exhaustDescriptors,
-			tookEffect: func(t *testbed) bool { _, responds := t.Status(last); return !responds },
-			undo:       func(t *testbed) { t.slowRequests.Wait() },
+			name:      "node out of file descriptors",
+			needs:     setup{fewDescriptors: true},
+			duration:  8 * second,
+			guarantee: guarantee{stall: 7 * second, admitted: 1.02, fullBuckets: 1},
+			inject:    (*testbed).exhaustDescriptors,
+			tookEffect: func(t *testbed) bool {
+				_, responds := t.Status(last)
+				return !responds
+			},
+			undo: func(t *testbed) { t.slowRequests.Wait() },
 		},
 		{
 			name:       "disk full under a node's log",
@@ -188,6 +195,7 @@ func nodeFaults() []fault {
 	}
 }
 
+// partitions cut the last node off from Redis, from the other nodes, or from both.
 func partitions() []fault {
 	fromRedis := func(t *testbed) { t.RedisRelays[last].SetFault(harness.Hang, 1) }
 	fromPeers := func(t *testbed) { t.Gossip.Isolate(last) }
@@ -195,7 +203,10 @@ func partitions() []fault {
 		t.Gossip.Isolate(harness.NoNode)
 		t.RedisRelays[last].SetFault(harness.NoFault, 0)
 	}
-	isAlone := func(t *testbed) bool { s, ok := t.Status(last); return ok && s.Members == 1 }
+	isAlone := func(t *testbed) bool {
+		status, responds := t.Status(last)
+		return responds && status.Members == 1
+	}
 	return []fault{
 		{
 			name:       "node cut off from redis",
@@ -222,13 +233,17 @@ func partitions() []fault {
 				admitted:    1 + 1./size + .02,
 				fullBuckets: 1,
 			},
-			inject:     func(t *testbed) { fromRedis(t); fromPeers(t) },
+			inject: func(t *testbed) {
+				fromRedis(t)
+				fromPeers(t)
+			},
 			tookEffect: isAlone,
 			undo:       reconnect,
 		},
 	}
 }
 
+// upstreamFaults make the first upstream fail. The gateway's retries and circuit breakers limit the damage.
 func upstreamFaults() []fault {
 	// The breakers of three nodes open after 7 failures, and up to 6 probes fail. The gateway sends GETs
 	// to the other upstream, unless the response had begun. A third of the requests goes to the failing
@@ -242,12 +257,13 @@ func upstreamFaults() []fault {
 		waiting  = defaultRate / 3 // in the second that the route waits for a response
 		restarts = 6
 	)
-	failing := func(name, how string, more int) fault {
+	// how is a query that harness.Upstream understands. moreFailures may happen besides those that open the breakers.
+	failing := func(name, how string, moreFailures int) fault {
 		return fault{
 			name:       "upstream " + name,
 			duration:   6 * second,
 			tookEffect: breakerOpens,
-			guarantee:  guarantee{failed: opening + more, stall: stall, admitted: 1.02, fullBuckets: 1},
+			guarantee:  guarantee{failed: opening + moreFailures, stall: stall, admitted: 1.02, fullBuckets: 1},
 			inject:     func(t *testbed) { t.Upstreams[0].Fail(how) },
 			undo:       func(t *testbed) { t.Upstreams[0].Heal() },
 		}
@@ -338,20 +354,29 @@ func otherFaults() []fault {
 			duration:   4 * second,
 			guarantee:  unnoticed(),
 			tookEffect: isRejected,
-			inject:     func(t *testbed) { text := t.changedConfig(last, 1); t.write(t.Nodes[last].File, text[:len(text)/2]) },
-			undo:       func(t *testbed) { t.write(t.Nodes[last].File, t.Configs[last].YAML()) },
+			inject: func(t *testbed) {
+				text := t.changedConfig(last, 1)
+				t.write(t.Nodes[last].File, text[:len(text)/2])
+			},
+			undo: func(t *testbed) { t.write(t.Nodes[last].File, t.Configs[last].YAML()) },
 		},
 		{
-			name:       "configuration replaced by a symbolic link",
-			duration:   4 * second,
-			guarantee:  unnoticed(),
-			inject:     func(t *testbed) { t.link("..v1", t.Configs[last].YAML()); t.link("..v2", t.changedConfig(last, 1)) },
-			tookEffect: func(t *testbed) bool { return t.CountNodes(func(s benchenv.Status) bool { return s.Configs == 2 }) > 0 },
-			undo:       func(t *testbed) { t.link("..v3", t.Configs[last].YAML()) },
+			name:      "configuration replaced by a symbolic link",
+			duration:  4 * second,
+			guarantee: unnoticed(),
+			inject: func(t *testbed) {
+				t.link("..v1", t.Configs[last].YAML())
+				t.link("..v2", t.changedConfig(last, 1))
+			},
+			tookEffect: func(t *testbed) bool {
+				return t.CountNodes(func(s benchenv.Status) bool { return s.Configs == 2 }) > 0
+			},
+			undo: func(t *testbed) { t.link("..v3", t.Configs[last].YAML()) },
 		},
 	}
 }
 
+// clockFaults set the wall clock of Redis or of the last node, and set it back after five seconds.
 func clockFaults() []fault {
 	redis := func(name string, change time.Duration) fault {
 		return fault{
@@ -379,8 +404,10 @@ func clockFaults() []fault {
 		}
 	}
 	return []fault{
-		redis("redis' clock an hour ahead", time.Hour), redis("redis' clock an hour behind", -time.Hour),
-		node("a node's clock an hour ahead", time.Hour), node("a node's clock an hour behind", -time.Hour),
+		redis("redis' clock an hour ahead", time.Hour),
+		redis("redis' clock an hour behind", -time.Hour),
+		node("a node's clock an hour ahead", time.Hour),
+		node("a node's clock an hour behind", -time.Hour),
 	}
 }
 
@@ -430,6 +457,7 @@ func operations() []fault {
 				t.Balancer.SetNodes(t.Addrs())
 				t.WaitUntilHealthy()
 				time.Sleep(3 * second)
+
 				leaving := t.Nodes[2:]
 				t.Nodes = t.Nodes[:2]
 				for _, n := range leaving {

@@ -3,13 +3,13 @@ package faults
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/system/bench/results"
 )
 
@@ -40,7 +40,7 @@ type outcome struct {
 	lastFailure         time.Time
 }
 
-// evaluate compares requests with what reached the upstreams. A fault was injected between two times.
+// evaluate compares requests with what reached the upstreams. The injection of a fault lasted from began to injected.
 func evaluate(requests []request, began, injected time.Time, g guarantee) outcome {
 	o := outcome{requests: len(requests)}
 	users := map[string]float64{}
@@ -48,7 +48,8 @@ func evaluate(requests []request, began, injected time.Time, g guarantee) outcom
 	last := requests[0].Sent
 	for _, r := range requests {
 		responded := r.Sent.Add(r.Took)
-		o.stall, o.late = max(o.stall, r.Took), max(o.late, r.Late)
+		o.stall = max(o.stall, r.Took)
+		o.late = max(o.late, r.Late)
 		if responded.After(last) {
 			last = responded
 		}
@@ -83,6 +84,7 @@ func evaluate(requests []request, began, injected time.Time, g guarantee) outcom
 			users[r.user] += float64(r.arrivals)
 		}
 	}
+
 	allowed := g.fullBuckets*userBurst + userRate*last.Sub(first).Seconds()
 	for _, admitted := range users {
 		o.admitted = max(o.admitted, admitted/allowed)
@@ -134,13 +136,15 @@ func (g guarantee) String() string {
 	return fmt.Sprintf("%s; admitted ≤ %.2f of %s + R·T; response ≤ %s", failed, g.admitted, burst, g.stall)
 }
 
+// verdict returns the last column of the table. A miss is invalid if the machine could not send the load in time.
 func (r result) verdict() string {
 	const maxLate = time.Second / 2
 	switch problems := strings.Join(r.problems, "; "); {
 	case problems == "":
 		return "holds"
 	case r.outcome.late > maxLate:
-		return fmt.Sprintf("INVALID: requests were sent up to %s late; %s", r.outcome.late.Round(time.Millisecond), problems)
+		late := r.outcome.late.Round(time.Millisecond)
+		return fmt.Sprintf("INVALID: requests were sent up to %s late; %s", late, problems)
 	default:
 		return "MISSED: " + problems
 	}
@@ -148,8 +152,10 @@ func (r result) verdict() string {
 
 func (r result) String() string {
 	o := r.outcome
-	return fmt.Sprintf("%d requests, %d failed, %d lost, %d duplicated, admitted %.3f, slowest response %s, recovered after %s: %s",
-		o.requests, o.failed, o.lost, o.duplicated, o.admitted, o.stall.Round(time.Millisecond), r.recovery.Round(10*time.Millisecond), r.verdict())
+	return fmt.Sprintf(
+		"%d requests, %d failed, %d lost, %d duplicated, admitted %.3f, slowest response %s, recovered after %s: %s",
+		o.requests, o.failed, o.lost, o.duplicated, o.admitted,
+		o.stall.Round(time.Millisecond), r.recovery.Round(10*time.Millisecond), r.verdict())
 }
 
 // table is the results file.
@@ -173,7 +179,8 @@ func (t *table) String() string {
 		"The load is %d requests per second unless an operation needs more. A sixth are POSTs. "+
 		"A third is sent by two users at twice the rate of their limit, R = %d per second and B = %d.",
 		defaultRate, userRate, userBurst)
-	report.AddParagraph("Besides the guarantee of each line, no request may be lost (a 2xx that no upstream has seen), "+
+	report.AddParagraph("Besides the guarantee of each line, "+
+		"no request may be lost (a 2xx that no upstream has seen), "+
 		"no POST may reach an upstream twice, and the cluster must recover within %s: "+
 		"every node sees all others, uses Redis, has closed all breakers and runs the same configuration. "+
 		"Failed requests have no response, or one that is neither a 2xx nor a 429. "+
@@ -204,8 +211,9 @@ func (t *table) String() string {
 	return report.String()
 }
 
-// hundred returns 100 successful requests of one user, one each 10 ms, which take 5 ms.
-func hundred(start time.Time) []request {
+// hundredPosts returns 100 successful POSTs of one user. Request i is sent i · 10 ms after start, takes 5 ms, and
+// reaches an upstream once.
+func hundredPosts(start time.Time) []request {
 	var requests []request
 	for i := range 100 {
 		requests = append(requests, request{
@@ -223,86 +231,246 @@ func hundred(start time.Time) []request {
 	return requests
 }
 
-func TestEvaluateCountsProblems(t *testing.T) {
+// Each case changes one of a hundred successful POSTs. The fault is injected while request 50 is in flight.
+func TestEvaluateCountsFailedLostAndDuplicatedRequests(t *testing.T) {
 	start := time.Now()
-	f := func(name string, i int, change func(*request), want outcome) {
-		t.Helper()
-		t.Run(name, func(t *testing.T) {
-			requests := hundred(start)
-			change(&requests[i])
-			got := evaluate(requests, start.Add(500*time.Millisecond), start.Add(510*time.Millisecond), guarantee{fullBuckets: 2, admitted: 1})
-			if got.failed != want.failed || got.failedLater != want.failedLater || got.failedGets != want.failedGets ||
-				got.lost != want.lost || got.duplicated != want.duplicated || got.beyondLimit != 0 {
-				t.Errorf("got %+v, want %+v", got, want)
+	faultBegan := start.Add(500 * time.Millisecond)
+	faultInjected := start.Add(510 * time.Millisecond)
+	generous := guarantee{fullBuckets: 2, admitted: 1} // no case exceeds the rate limit
+
+	type counts struct{ failed, failedLater, failedGets, lost, duplicated, beyondLimit int }
+	tests := []struct {
+		name    string
+		request int
+		change  func(*request)
+		want    counts
+	}{
+		{
+			name:   "no problem",
+			change: func(*request) {},
+		},
+		{
+			name:   "a success that no upstream has seen",
+			change: func(r *request) { r.arrivals = 0 },
+			want:   counts{lost: 1},
+		},
+		{
+			name:    "the response to another request",
+			request: 3,
+			change:  func(r *request) { r.wrongResponse = true },
+			want:    counts{lost: 1},
+		},
+		{
+			name:    "a POST that arrives twice",
+			request: 7,
+			change:  func(r *request) { r.arrivals = 2 },
+			want:    counts{duplicated: 1},
+		},
+		{
+			name:    "a GET may arrive twice",
+			request: 7,
+			change: func(r *request) {
+				r.method = http.MethodGet
+				r.arrivals = 2
+			},
+		},
+		{
+			name:    "a failure in flight",
+			request: 50,
+			change:  func(r *request) { r.Status = 502 },
+			want:    counts{failed: 1},
+		},
+		{
+			name:    "a failed GET in flight",
+			request: 50,
+			change: func(r *request) {
+				r.method = http.MethodGet
+				r.Status = 502
+			},
+			want: counts{failed: 1, failedGets: 1},
+		},
+		{
+			name:    "a failure before the fault",
+			request: 9,
+			change:  func(r *request) { r.Status = 502 },
+			want:    counts{failed: 1, failedLater: 1},
+		},
+		{
+			name:    "no response after the fault",
+			request: 99,
+			change:  func(r *request) { r.Status = 0 },
+			want:    counts{failed: 1, failedLater: 1},
+		},
+		{
+			name:    "a 401 is a failure",
+			request: 5,
+			change:  func(r *request) { r.Status = 401 },
+			want:    counts{failed: 1, failedLater: 1},
+		},
+		{
+			name:    "a 429 is no failure",
+			request: 5,
+			change: func(r *request) {
+				r.Status = 429
+				r.arrivals = 0
+			},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			requests := hundredPosts(start)
+			test.change(&requests[test.request])
+
+			outcome := evaluate(requests, faultBegan, faultInjected, generous)
+
+			got := counts{
+				failed:      outcome.failed,
+				failedLater: outcome.failedLater,
+				failedGets:  outcome.failedGets,
+				lost:        outcome.lost,
+				duplicated:  outcome.duplicated,
+				beyondLimit: outcome.beyondLimit,
+			}
+			if got != test.want {
+				t.Errorf("got %+v, want %+v", got, test.want)
 			}
 		})
 	}
-	f("no problem", 0, func(*request) {}, outcome{})
-	f("a success that no upstream has seen", 0, func(r *request) { r.arrivals = 0 }, outcome{lost: 1})
-	f("the response to another request", 3, func(r *request) { r.wrongResponse = true }, outcome{lost: 1})
-	f("a POST that arrives twice", 7, func(r *request) { r.arrivals = 2 }, outcome{duplicated: 1})
-	f("a GET that arrives twice", 7, func(r *request) { r.method, r.arrivals = http.MethodGet, 2 }, outcome{})
-	f("a failure in flight", 50, func(r *request) { r.Status = 502 }, outcome{failed: 1})
-	f("a failed GET", 50, func(r *request) { r.method, r.Status = http.MethodGet, 502 }, outcome{failed: 1, failedGets: 1})
-	f("a failure before the fault", 9, func(r *request) { r.Status = 502 }, outcome{failed: 1, failedLater: 1})
-	f("no response after the fault", 99, func(r *request) { r.Status = 0 }, outcome{failed: 1, failedLater: 1})
-	f("a 401", 5, func(r *request) { r.Status = 401 }, outcome{failed: 1, failedLater: 1})
-	f("a 429", 5, func(r *request) { r.Status, r.arrivals = 429, 0 }, outcome{})
 }
 
-func TestEvaluateMeasuresTimesAndAdmissions(t *testing.T) {
+func TestEvaluateFindsLastFailureAndSlowestResponse(t *testing.T) {
 	start := time.Now()
-	requests := hundred(start)
+	requests := hundredPosts(start)
 	requests[40].Status = 503
 	requests[60].Took = 400 * time.Millisecond
-	// 60 + 40 · 0.995 = 99.8 are allowed
-	got := evaluate(requests, start, start, guarantee{fullBuckets: 1, admitted: .5})
-	if want := start.Add(405 * time.Millisecond); !got.lastFailure.Equal(want) || got.stall != 400*time.Millisecond {
-		t.Errorf("got the last failure after %s and the slowest response after %s, want 405ms and 400ms", got.lastFailure.Sub(start), got.stall)
+
+	got := evaluate(requests, start, start, unnoticed())
+
+	want := 405 * time.Millisecond // request 40 is sent after 400 ms, and takes 5 ms
+	if lastFailure := got.lastFailure.Sub(start); lastFailure != want {
+		t.Errorf("got the last failure after %s, want %s", lastFailure, want)
 	}
-	if got.beyondLimit != 50 || got.admitted < 1 || got.admitted > 1.01 {
-		t.Errorf("got %d beyond the limit and %.3f of what is allowed, want 50 and 1.002", got.beyondLimit, got.admitted)
-	}
-	if got := evaluate(requests, start, start, guarantee{fullBuckets: 2, admitted: .5}); got.beyondLimit != 20 {
-		t.Errorf("got %d beyond the limit of two bursts, want 20", got.beyondLimit)
+	if got.stall != 400*time.Millisecond {
+		t.Errorf("the slowest response took %s, want 400ms", got.stall)
 	}
 }
 
-func TestViolations(t *testing.T) {
-	f := func(g guarantee, o outcome, want string) {
-		t.Helper()
-		t.Run(testutil.CaseName(o.failed, want), func(t *testing.T) {
-			g.stall = second
-			if got := strings.Join(g.violations(o), "; "); !strings.HasPrefix(got, want) || (want == "" && got != "") {
-				t.Errorf("%+v with %+v: got %q, want %q", g, o, got, want)
+func TestEvaluateCountsAdmissionsBeyondTheGuarantee(t *testing.T) {
+	start := time.Now()
+	requests := hundredPosts(start) // the last one ends after 0.995 s
+
+	// The limit allows 99.8 requests: a burst of 60, and 40 a second for 0.995 s. The guarantee is half of that.
+	got := evaluate(requests, start, start, guarantee{fullBuckets: 1, admitted: .5})
+	if got.admitted < 1 || got.admitted > 1.01 {
+		t.Errorf("got %.3f of what the limit allows, want 100 / 99.8 = 1.002", got.admitted)
+	}
+	if want := 50; got.beyondLimit != want { // 100 - 99.8/2, rounded down
+		t.Errorf("got %d beyond the guarantee, want %d", got.beyondLimit, want)
+	}
+
+	// With a second burst, the limit allows 159.8.
+	got = evaluate(requests, start, start, guarantee{fullBuckets: 2, admitted: .5})
+	if want := 20; got.beyondLimit != want { // 100 - 159.8/2, rounded down
+		t.Errorf("with two bursts: got %d beyond the guarantee, want %d", got.beyondLimit, want)
+	}
+}
+
+func TestViolationsNameWhatBreaksTheGuarantee(t *testing.T) {
+	tests := []struct {
+		name      string
+		guarantee guarantee
+		outcome   outcome
+		want      []string
+	}{
+		{
+			name:      "a response as slow as allowed",
+			guarantee: guarantee{stall: second},
+			outcome:   outcome{requests: 9, stall: second},
+		},
+		{
+			name:      "a slower response",
+			guarantee: guarantee{stall: second},
+			outcome:   outcome{stall: 2 * second},
+			want:      []string{"slowest response after 2s"},
+		},
+		{
+			name:      "as many failures as allowed",
+			guarantee: guarantee{failed: 3},
+			outcome:   outcome{failed: 3, failedLater: 3},
+		},
+		{
+			name:      "a failure too many",
+			guarantee: guarantee{failed: 3},
+			outcome:   outcome{failed: 4, firstFailure: "GET 7"},
+			want:      []string{"4 failed, first GET 7"},
+		},
+		{
+			name:      "only POSTs may fail, and no GET does",
+			guarantee: guarantee{failed: 3, onlyPosts: true},
+			outcome:   outcome{failed: 2},
+		},
+		{
+			name:      "only POSTs may fail, but a GET does",
+			guarantee: guarantee{failed: 3, onlyPosts: true},
+			outcome:   outcome{failed: 2, failedGets: 1},
+			want:      []string{"1 GETs failed"},
+		},
+		{
+			name:      "any number of requests in flight may fail",
+			guarantee: guarantee{onlyInFlight: true},
+			outcome:   outcome{failed: 9},
+		},
+		{
+			name:      "only requests in flight may fail, but later ones do",
+			guarantee: guarantee{onlyInFlight: true},
+			outcome:   outcome{failed: 9, failedLater: 2},
+			want:      []string{"2 failed that were not in flight"},
+		},
+		{
+			name:    "a lost request",
+			outcome: outcome{lost: 1},
+			want:    []string{"1 lost"},
+		},
+		{
+			name:    "duplicated requests",
+			outcome: outcome{duplicated: 2},
+			want:    []string{"2 duplicated"},
+		},
+		{
+			name:    "requests beyond the rate limit",
+			outcome: outcome{beyondLimit: 5},
+			want:    []string{"5 admitted beyond the limit"},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			if got := test.guarantee.violations(test.outcome); !slices.Equal(got, test.want) {
+				t.Errorf("got %q, want %q", got, test.want)
 			}
 		})
 	}
-	f(guarantee{}, outcome{requests: 9, stall: second}, "")
-	f(guarantee{failed: 3}, outcome{failed: 3, failedLater: 3}, "")
-	f(guarantee{failed: 3}, outcome{failed: 4}, "4 failed")
-	f(guarantee{failed: 3, onlyPosts: true}, outcome{failed: 2}, "")
-	f(guarantee{failed: 3, onlyPosts: true}, outcome{failed: 2, failedGets: 1}, "1 GETs failed")
-	f(guarantee{onlyInFlight: true}, outcome{failed: 9}, "")
-	f(guarantee{onlyInFlight: true}, outcome{failed: 9, failedLater: 2}, "2 failed that were not in flight")
-	f(guarantee{}, outcome{lost: 1}, "1 lost")
-	f(guarantee{}, outcome{duplicated: 2}, "2 duplicated")
-	f(guarantee{}, outcome{beyondLimit: 5}, "5 admitted beyond")
-	f(guarantee{}, outcome{stall: 2 * second}, "slowest response after 2s")
 }
 
-func TestTable(t *testing.T) {
-	text := (&table{rows: []result{
-		{fault: fault{name: "one", guarantee: unnoticed()}, outcome: outcome{requests: 100, admitted: .98}},
-		{
-			fault:    fault{name: "two", guarantee: unnoticedWithLostData()},
-			outcome:  outcome{requests: 90, failed: 4},
-			problems: []string{"a|b"},
-		},
-	}}).String()
+func TestTableShowsGuaranteeAndVerdictOfEachFault(t *testing.T) {
+	held := result{
+		fault:   fault{name: "one", guarantee: unnoticed()},
+		outcome: outcome{requests: 100, admitted: .98},
+	}
+	missed := result{
+		fault:    fault{name: "two", guarantee: unnoticedWithLostData()},
+		outcome:  outcome{requests: 90, failed: 4},
+		problems: []string{"a|b"},
+	}
+	report := table{rows: []result{held, missed}}
+
+	text := report.String()
+
 	for _, want := range []string{
-		"1 guarantees hold, 1 missed.", "| one | 0 failed; admitted ≤ 1.02 of B + R·T; response ≤ 1s | 100 | 0 | 0 | 0 | 0 | 0.980 | 0s | 0.0 s | holds |",
-		"≤ 1.02 of 2 B + R·T", `MISSED: a\|b |`,
+		"1 guarantees hold, 1 missed.",
+		"| one | 0 failed; admitted ≤ 1.02 of B + R·T; response ≤ 1s " +
+			"| 100 | 0 | 0 | 0 | 0 | 0.980 | 0s | 0.0 s | holds |",
+		"≤ 1.02 of 2 B + R·T", // after a loss of data, the bucket is full a second time
+		`MISSED: a\|b |`,      // a bar in a cell is escaped
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the table lacks %q:\n%s", want, text)
@@ -310,6 +478,7 @@ func TestTable(t *testing.T) {
 	}
 }
 
+// The name of a fault selects its benchmark, and is the key of its results.
 func TestFaultNamesAreUnique(t *testing.T) {
 	names := map[string]bool{}
 	for _, f := range faults() {

@@ -51,6 +51,7 @@ time_t time(time_t *t) {
 // redisClock is the clock of a redis-server.
 type redisClock struct{ file, library string }
 
+// newRedisClock compiles clockLibrary. The clock is correct until it is set.
 func newRedisClock(tb testing.TB) *redisClock {
 	tb.Helper()
 	dir := tb.TempDir()
@@ -59,7 +60,8 @@ func newRedisClock(tb testing.TB) *redisClock {
 	if err := os.WriteFile(source, []byte(clockLibrary), 0o600); err != nil {
 		tb.Fatal(err)
 	}
-	if out, err := exec.Command("cc", "-shared", "-fPIC", "-O1", "-o", c.library, source, "-ldl").CombinedOutput(); err != nil {
+	compile := exec.Command("cc", "-shared", "-fPIC", "-O1", "-o", c.library, source, "-ldl")
+	if out, err := compile.CombinedOutput(); err != nil {
 		tb.Fatalf("cannot compile the clock of Redis: %v\n%s", err, out)
 	}
 	c.set(tb, 0)
@@ -79,6 +81,7 @@ func (c *redisClock) set(tb testing.TB, ahead time.Duration) {
 	}
 }
 
+// env returns the environment variables that make a redis-server use this clock.
 func (c *redisClock) env() []string {
 	return []string{"LD_PRELOAD=" + c.library, "CLOCK_SKEW=" + c.file}
 }

@@ -41,6 +41,8 @@ func TestMain(m *testing.M) {
 	harness.Main(m)
 }
 
+// BenchmarkFaults injects each fault of faults_test.go into a new cluster under load, and fails if the fault's
+// guarantee does not hold. With -short it only shows that the benchmark works.
 func BenchmarkFaults(b *testing.B) {
 	harness.Require(b, "faults under load", "redis-server", "nginx")
 	list := shortFaults()
@@ -49,21 +51,26 @@ func BenchmarkFaults(b *testing.B) {
 		list = faults()
 	}
 	experiment := results.Begin(b, *resultsFile, "make bench-faults", "nginx", "redis-server")
-	t := table{conditions: experiment.Conditions}
-	for _, f := range list {
-		b.Run(f.name, func(b *testing.B) {
-			r := measure(b, f)
-			t.rows = append(t.rows, r)
-			b.Log(r)
-			results.Record(b, results.Key(f.name, "requests"), float64(r.outcome.requests))
-			results.Record(b, results.Key(f.name, "failed or lost"), float64(r.outcome.failed+r.outcome.lost))
-			results.Record(b, results.Key(f.name, "slowest, ms"), float64(r.outcome.stall.Milliseconds()))
-			if len(r.problems) > 0 && !testing.Short() {
+	report := table{conditions: experiment.Conditions}
+
+	for _, fault := range list {
+		b.Run(fault.name, func(b *testing.B) {
+			result := measure(b, fault)
+
+			report.rows = append(report.rows, result)
+			b.Log(result)
+			outcome := result.outcome
+			results.Record(b, results.Key(fault.name, "requests"), float64(outcome.requests))
+			results.Record(b, results.Key(fault.name, "failed or lost"), float64(outcome.failed+outcome.lost))
+			results.Record(b, results.Key(fault.name, "slowest, ms"), float64(outcome.stall.Milliseconds()))
+
+			if len(result.problems) > 0 && !testing.Short() {
 				b.Fail()
 			}
 		})
 	}
-	experiment.Publish(t.String())
+
+	experiment.Publish(report.String())
 }
 
 // result is what a fault did to a cluster.
@@ -78,6 +85,7 @@ type result struct {
 func measure(tb testing.TB, f fault) result {
 	tb.Helper()
 	t := startTestbed(tb, f.needs)
+
 	ctx, stop := context.WithCancel(tb.Context())
 	var requests []request
 	var load sync.WaitGroup
@@ -93,6 +101,7 @@ func measure(tb testing.TB, f fault) result {
 	if f.tookEffect != nil && !harness.Poll(effectTimeout, pollInterval, func() bool { return f.tookEffect(t) }) {
 		r.problems = append(r.problems, "the fault took no effect")
 	}
+
 	time.Sleep(time.Until(began.Add(f.duration)))
 	if f.undo != nil {
 		f.undo(t)
@@ -101,6 +110,7 @@ func measure(tb testing.TB, f fault) result {
 	if failure := t.slowFailure.Load(); failure != nil {
 		r.problems = append(r.problems, *failure)
 	}
+
 	if !harness.Poll(recoveryTimeout, pollInterval, t.IsHealthy) {
 		r.problems = append(r.problems, "not healthy after "+recoveryTimeout.String())
 	}
@@ -131,7 +141,8 @@ func (t *testbed) sendLoad(ctx context.Context, rate int) []request {
 		NewConnections: true, // the client would retry when a keep-alive connection breaks
 		Prepare: func(i int, req *http.Request) {
 			r := newRequest(i)
-			req.URL.Path, req.URL.RawQuery = "/free/"+r.id, fmt.Sprintf("delay_ms=%d", responseTime.Milliseconds())
+			req.URL.Path = "/free/" + r.id
+			req.URL.RawQuery = fmt.Sprintf("delay_ms=%d", responseTime.Milliseconds())
 			req.Header.Set("X-Request-Id", r.id)
 			if t.needs.manyUsers {
 				client := i % manyUsers
@@ -143,16 +154,20 @@ func (t *testbed) sendLoad(ctx context.Context, rate int) []request {
 			}
 			req.Method = r.method
 			if r.method == http.MethodPost {
-				req.Body, req.ContentLength = io.NopCloser(strings.NewReader("order")), int64(len("order"))
+				req.Body = io.NopCloser(strings.NewReader("order"))
+				req.ContentLength = int64(len("order"))
 			}
 		},
 		OnResponse: func(i int, resp *http.Response, body string) {
 			id := newRequest(i).id
-			if (resp.StatusCode < 500 && resp.Header.Get("X-Request-Id") != id) || (resp.StatusCode < 300 && !strings.Contains(body, id)) {
+			hasWrongHeader := resp.StatusCode < 500 && resp.Header.Get("X-Request-Id") != id
+			hasWrongBody := resp.StatusCode < 300 && !strings.Contains(body, id)
+			if hasWrongHeader || hasWrongBody {
 				wrong.Store(i, true)
 			}
 		},
 	}.Run(ctx)
+
 	requests := make([]request, len(responses))
 	for i, result := range responses {
 		requests[i] = newRequest(i)

@@ -79,31 +79,48 @@ func startTestbed(tb testing.TB, needs setup) *testbed {
 func (t *testbed) commonConfig() harness.Config {
 	common := harness.Config{
 		Server:       `trusted_proxies: ["127.0.0.1"]`,
-		More:         `log: {access: errors}`,
 		RedisTimeout: 50,
-		Routes: []string{
-			fmt.Sprintf(`path: "/free/*", upstreams: [{url: %q}, {url: %q}], timeout_ms: 1000, retry: {attempts: 2, backoff_ms: 10}, breaker: {open_ms: 1000}`,
-				t.Upstreams[0].URL, t.Upstreams[1].URL),
-			fmt.Sprintf(`path: "/limited/*", upstream: %q, auth_required: true, rate_limit: {key_by: user, rps: %d, burst: %d}`,
-				t.Upstreams[2].URL, userRate, userBurst),
-		},
-	}
-	if t.needs.manyUsers {
-		common.Routes[0] = fmt.Sprintf(`path: "/free/*", upstream: %q, timeout_ms: 1000`, t.Upstreams[0].URL)
-	}
-	if t.needs.fullLogDisk {
-		common.More = `log: {access: all}`
-	}
-	if t.needs.fewDescriptors {
-		common.Server += ", max_in_flight_per_client: 10000" // the load stands for many clients, but has one address
-		common.Routes = append(common.Routes, fmt.Sprintf(`path: "/slow", upstream: %q`, harness.StartUpstream(t.TB).URL))
-	}
-	if t.needs.sentinels {
-		sentinels := strings.Join(t.Redis.StartSentinels(), ", ")
-		common.More += fmt.Sprintf("\nredis: {mode: sentinel, master_name: main, addrs: [%s]}", sentinels)
 	}
 	if t.collector != nil {
 		common.Otel = t.collector.Addr
+	}
+
+	if t.needs.fullLogDisk {
+		common.Sections = "log: {access: all}"
+	} else {
+		common.Sections = "log: {access: errors}"
+	}
+	if t.needs.sentinels {
+		sentinels := strings.Join(t.Redis.StartSentinels(), ", ")
+		common.Sections += fmt.Sprintf("\nredis: {mode: sentinel, master_name: main, addrs: [%s]}", sentinels)
+	}
+
+	if t.needs.manyUsers {
+		common.Sections += fmt.Sprintf(`
+routes:
+  - path: "/free/*"
+    upstream: %q
+    timeout_ms: 1000`, t.Upstreams[0].URL)
+	} else {
+		common.Sections += fmt.Sprintf(`
+routes:
+  - path: "/free/*"
+    upstreams: [{url: %q}, {url: %q}]
+    timeout_ms: 1000
+    retry: {attempts: 2, backoff_ms: 10}
+    breaker: {open_ms: 1000}`, t.Upstreams[0].URL, t.Upstreams[1].URL)
+	}
+	common.Sections += fmt.Sprintf(`
+  - path: "/limited/*"
+    upstream: %q
+    auth_required: true
+    rate_limit: {key_by: user, rps: %d, burst: %d}`, t.Upstreams[2].URL, userRate, userBurst)
+
+	if t.needs.fewDescriptors {
+		common.Server += ", max_in_flight_per_client: 10000" // the load stands for many clients, but has one address
+		common.Sections += fmt.Sprintf(`
+  - path: "/slow"
+    upstream: %q`, harness.StartUpstream(t.TB).URL)
 	}
 	return common
 }
@@ -136,15 +153,19 @@ func changeWallClock(now time.Time, by time.Duration) time.Time {
 	return now
 }
 
-func TestChangeWallClock(t *testing.T) {
-	for _, by := range []time.Duration{time.Hour, -time.Hour, 0} {
+// changeWallClock depends on the layout of time.Time, which a new release of Go may change.
+func TestChangeWallClockLeavesTheMonotonicClock(t *testing.T) {
+	for _, change := range []time.Duration{time.Hour, -time.Hour, 0} {
 		before := time.Now()
-		after := changeWallClock(before, by)
-		if got := after.Round(0).Sub(before.Round(0)); got != by {
-			t.Errorf("the wall clock changed by %s, want %s", got, by)
+
+		after := changeWallClock(before, change)
+
+		// Round(0) strips the monotonic reading, which Sub would otherwise use.
+		if got := after.Round(0).Sub(before.Round(0)); got != change {
+			t.Errorf("the wall clock changed by %s, want %s", got, change)
 		}
 		if got := after.Sub(before); got != 0 {
-			t.Errorf("the monotonic clock changed by %s", got)
+			t.Errorf("a change of %s moved the monotonic clock by %s, want 0", change, got)
 		}
 	}
 }
@@ -154,6 +175,7 @@ func (t *testbed) changedConfig(i, version int) string {
 	return strings.Replace(t.Configs[i].YAML(), "timeout_ms: 1000", fmt.Sprintf("timeout_ms: %d", 1000+version%2), 1)
 }
 
+// write overwrites a file in place, so a reader can see a part of the text.
 func (t *testbed) write(path, text string) {
 	t.TB.Helper()
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
