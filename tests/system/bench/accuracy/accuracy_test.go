@@ -22,7 +22,8 @@ import (
 
 var (
 	resultsFile = flag.String("results", "", "file to write the table to")
-	attempts    = flag.Int("attempts", 12, "how often to measure a scenario while the machine is too busy for valid results")
+	attempts    = flag.Int("attempts", 12,
+		"how often to measure a scenario while the machine is too busy for valid results")
 )
 
 func TestMain(m *testing.M) {
@@ -30,32 +31,37 @@ func TestMain(m *testing.M) {
 	harness.Main(m)
 }
 
+// BenchmarkAccuracy runs each scenario and each experiment on a new cluster, and fails if a metric is out of its
+// bounds. With -short it only shows that the benchmark works.
 func BenchmarkAccuracy(b *testing.B) {
 	harness.Require(b, "accuracy of rate limits", "redis-server")
 	list := scenarios()
 	if testing.Short() {
 		list = shortScenarios()
 	}
-	experiment := results.Begin(b, *resultsFile, "make bench-accuracy", "redis-server")
-	t := table{conditions: experiment.Conditions}
-	for _, s := range list {
-		t.add(b, s.name, func(b *testing.B) []row {
-			r := measure(b, s)
-			r.report(b)
-			return r.rows()
+	publication := results.Begin(b, *resultsFile, "make bench-accuracy", "redis-server")
+	report := table{conditions: publication.Conditions}
+
+	// Scenarios compare a rate limit under a steady load with an exact token bucket.
+	for _, scenario := range list {
+		report.add(b, scenario.name, func(b *testing.B) []row {
+			run := measure(b, scenario)
+			run.report(b)
+			return run.rows()
 		})
 	}
-	allProducts := slices.Concat(quotaProducts(), costProducts(), parallelProducts(), waitingProducts(),
-		outageProducts(), dataLossProducts(), billProducts(), provenProducts())
-	for _, p := range allProducts {
-		if !testing.Short() || p.isQuick {
-			t.add(b, p.name, func(b *testing.B) []row { return measureProduct(b, p) })
+
+	// Experiments send their own requests, to quotas, concurrency limits and queues.
+	for _, experiment := range experiments() {
+		if !testing.Short() || experiment.isQuick {
+			report.add(b, experiment.name, func(b *testing.B) []row { return runExperiment(b, experiment) })
 		}
 	}
-	experiment.Publish(t.String())
+
+	publication.Publish(report.String())
 }
 
-// add measures a scenario and adds its metrics.
+// add measures a scenario and adds its metrics. It measures again while the machine is too busy for a valid result.
 func (t *table) add(b *testing.B, name string, measure func(*testing.B) []row) {
 	var rows []row
 	for i := range *attempts {
@@ -90,18 +96,19 @@ func startCluster(tb testing.TB, s scenario) (c *benchenv.Cluster, addrs []strin
 		return c, startDesign(c, s)
 	}
 
-	var config harness.Config
-	for n, l := range s.loads {
-		route := fmt.Sprintf(`path: "%s*", upstream: %q`, path(n), c.Upstreams[0].URL)
-		if l.limit.global {
-			config.Global = l.limit.config()
+	// Each load has a route of its own.
+	global := ""
+	routes := "routes:\n"
+	for n, load := range s.loads {
+		routes += fmt.Sprintf("  - path: \"%s*\"\n    upstream: %q\n", path(n), c.Upstreams[0].URL)
+		if load.limit.global {
+			global = "global_rate_limit: {" + load.limit.config() + "}\n"
 		} else {
-			route += ", rate_limit: {" + l.limit.config() + "}"
+			routes += "    rate_limit: {" + load.limit.config() + "}\n"
 		}
-		config.Routes = append(config.Routes, route)
 	}
 
-	startNodes(c, config, s.relayRedis)
+	startNodes(c, harness.Config{Sections: global + routes}, s.relayRedis)
 	if !s.noRedis {
 		c.WaitForRedis()
 	}
@@ -112,7 +119,7 @@ func startCluster(tb testing.TB, s scenario) (c *benchenv.Cluster, addrs []strin
 func startNodes(c *benchenv.Cluster, config harness.Config, relayRedis bool) {
 	c.TB.Helper()
 	config.Server = `trusted_proxies: ["127.0.0.1"], drain_delay_ms: 0`
-	config.More = "log: {access: \"off\"}\n" + config.More
+	config.Sections = "log: {access: \"off\"}\n" + config.Sections
 	config.Redis = cmp.Or(config.Redis, c.Redis.Addr)
 	config.RedisTimeout = int(redisTimeout.Milliseconds())
 
@@ -157,10 +164,12 @@ func measure(tb testing.TB, s scenario) *run {
 	c, addrs := startCluster(tb, s)
 	r := &run{scenario: s, cluster: c, moments: map[string]moment{}, results: make([]harness.Results, len(s.loads))}
 	r.redisRuns = !s.noRedis && !slices.ContainsFunc(s.events, func(e event) bool { return e.name == redisDown })
+
 	r.start = time.Now()
 	arrivals := r.recordArrivals()
 	r.record(begin)
 	stopTimers := watchTimers()
+
 	var loads sync.WaitGroup
 	defer loads.Wait()
 	for i, l := range s.loads {
@@ -174,9 +183,10 @@ func measure(tb testing.TB, s scenario) *run {
 		}
 	}
 	loads.Wait()
+
 	r.lateTimers = stopTimers()
-	if r.results[0].Count(http.StatusOK) == 0 {
-		tb.Fatalf("none of %d requests succeeded; the last result: %+v", len(r.results[0]), r.results[0][len(r.results[0])-1])
+	if measured := r.results[0]; measured.Count(http.StatusOK) == 0 {
+		tb.Fatalf("none of %d requests succeeded; the last result: %+v", len(measured), measured[len(measured)-1])
 	}
 	r.record(end)
 	r.clients = arrivals()
@@ -247,7 +257,8 @@ func (l load) requests(n int, nodes []string, duration time.Duration) harness.Lo
 		Prepare: func(i int, req *http.Request) {
 			client := i % cmp.Or(l.clients, i+1)
 			req.URL.Path = path(n) + fmt.Sprint(client)
-			req.Header.Set("X-Forwarded-For", netip.AddrFrom4([4]byte{10, byte(client >> 16), byte(client >> 8), byte(client)}).String())
+			address := netip.AddrFrom4([4]byte{10, byte(client >> 16), byte(client >> 8), byte(client)})
+			req.Header.Set("X-Forwarded-For", address.String())
 		},
 	}
 }
@@ -262,8 +273,10 @@ type limit struct {
 	global      bool // it is the global limit, not a route's limit
 }
 
+// config returns the keys of the limit in the configuration file.
 func (l limit) config() string {
-	return fmt.Sprintf("key_by: %s, rate: %d, per: %s, burst: %d, cost: %d, strict: %t", l.keyBy, l.rate, cmp.Or(l.per, "second"), l.burst, l.tokens(), l.strict)
+	return fmt.Sprintf("key_by: %s, rate: %d, per: %s, burst: %d, cost: %d, strict: %t",
+		l.keyBy, l.rate, cmp.Or(l.per, "second"), l.burst, l.tokens(), l.strict)
 }
 
 // tokens is how many tokens a request takes.

@@ -21,10 +21,11 @@ const (
 	faultTime = 5 * time.Second
 )
 
-func billProducts() []product {
+// billExperiments send a steady load through a fault, and compare the bills afterwards. The quota is never used up.
+func billExperiments() []experiment {
 	withAOF := []string{"--appendonly", "yes"}
-	list := []product{
-		{name: "no fault", isQuick: true, run: exactBills(func(*products) {})},
+	list := []experiment{
+		{name: "no fault", isQuick: true, run: exactBills(func(*testbed) {})},
 		{name: "a rolling restart", run: exactBills(restartEachNode)},
 		{name: "each node crashes", run: billsAfterCrashes},
 		{name: "Redis with AOF is killed twice", redisArgs: withAOF, run: exactBills(killRedisTwice)},
@@ -37,54 +38,68 @@ func billProducts() []product {
 		{name: "a third of the replies are lost", relays: true, run: exactBills(faultyNetwork(harness.MidReply, .33))},
 	}
 
-	strict := []product{
+	strict := []experiment{
 		{name: "each node crashes", run: billsAfterCrashes},
 		{name: "a Sentinel failover", sentinels: true, run: exactBills(killMaster)},
 		{name: "a third of the replies are lost", relays: true, run: exactBills(faultyNetwork(harness.MidReply, .33))},
 	}
 
+	const leasedQuota = `
+routes:
+  - path: "/quota"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{name: quota, key_by: "header:X-Caller", quota: 100000, per: month, strict: false}]
+`
+	const strictQuota = `
+routes:
+  - path: "/quota"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{name: quota, key_by: "header:X-Caller", quota: 100000, per: month}]
+`
 	return slices.Concat(
-		withQuota(list, "bills: ", "quota: 100000, per: month, strict: false"),
-		withQuota(strict, "strict bills: ", "quota: 100000, per: month"),
+		withConfig(list, "bills: ", leasedQuota),
+		withConfig(strict, "strict bills: ", strictQuota),
 	)
 }
 
-// withQuota gives each experiment the quota, and a prefix for its name.
-func withQuota(list []product, prefix, quota string) []product {
+// withConfig gives each experiment the configuration, and a prefix for its name.
+func withConfig(list []experiment, prefix, config string) []experiment {
 	for i := range list {
 		list[i].name = prefix + list[i].name
 		list[i].load = fmt.Sprintf("100,000 per month, %d/s", billRate)
-		list[i].routes = []string{limitRoute("quota", quota)}
+		list[i].config = config
 	}
 	return list
 }
 
-func exactBills(fault func(*products)) func(*products) {
-	return func(p *products) { p.compareBills(p.serveDuring(fault), 0) }
+// exactBills returns an experiment in which every served request must be billed exactly once, despite the fault.
+func exactBills(fault func(*testbed)) func(*testbed) {
+	return func(bed *testbed) { bed.compareBills(bed.serveDuring(fault), 0) }
 }
 
 // billsAfterCrashes allows each node to lose a little more than a second of its own requests.
-func billsAfterCrashes(p *products) {
-	served := p.serveDuring(func(p *products) {
+func billsAfterCrashes(bed *testbed) {
+	served := bed.serveDuring(func(bed *testbed) {
 		for i := range size {
-			p.Nodes[i].Kill()
-			p.StartNode(i)
+			bed.Nodes[i].Kill()
+			bed.StartNode(i)
 			time.Sleep(billDelay)
 		}
 	})
-	p.compareBills(served, billRate*11/10)
+	bed.compareBills(served, billRate*11/10)
 }
 
-func restartEachNode(p *products) {
+func restartEachNode(bed *testbed) {
 	for i := range size {
-		p.RestartNode(i)
+		bed.RestartNode(i)
 	}
 }
 
-func killRedisTwice(p *products) { killInTurn(p.Redis, p.Redis) }
+func killRedisTwice(bed *testbed) { killInTurn(bed.Redis, bed.Redis) }
 
-func killEachShard(p *products) { killInTurn(p.masters...) }
+func killEachShard(bed *testbed) { killInTurn(bed.masters...) }
 
+// killInTurn kills each server for a second, and gives the nodes time to return to it.
 func killInTurn(servers ...*harness.Redis) {
 	for _, server := range servers {
 		server.Stop()
@@ -94,41 +109,44 @@ func killInTurn(servers ...*harness.Redis) {
 	}
 }
 
-func killMaster(p *products) {
-	p.Redis.Stop()
+// killMaster kills Redis for good, so that the sentinels promote its replica.
+func killMaster(bed *testbed) {
+	bed.Redis.Stop()
 	time.Sleep(faultTime)
 }
 
-func freezeRedis(p *products) {
-	p.Redis.Pause()
+// freezeRedis pauses Redis, or the first master of a Redis Cluster, for faultTime.
+func freezeRedis(bed *testbed) {
+	bed.Redis.Pause()
 	time.Sleep(faultTime)
-	p.Redis.Resume()
+	bed.Redis.Resume()
 }
 
-func faultyNetwork(fault harness.Fault, ratio float64) func(*products) {
-	return func(p *products) {
-		for _, relay := range p.RedisRelays {
+// faultyNetwork returns a fault that affects this ratio of the replies of Redis for faultTime.
+func faultyNetwork(fault harness.Fault, ratio float64) func(*testbed) {
+	return func(bed *testbed) {
+		for _, relay := range bed.RedisRelays {
 			relay.SetFault(fault, ratio)
 		}
 		time.Sleep(faultTime)
-		for _, relay := range p.RedisRelays {
+		for _, relay := range bed.RedisRelays {
 			relay.SetFault(harness.NoFault, 0)
 		}
 	}
 }
 
 // serveDuring sends requests before, during and after a fault. It returns how many reached the upstream, by caller.
-func (p *products) serveDuring(fault func(*products)) (served map[string]int) {
+func (bed *testbed) serveDuring(fault func(*testbed)) (served map[string]int) {
 	var mu sync.Mutex
 	served = map[string]int{}
-	p.upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
+	bed.upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		defer mu.Unlock()
 		served[r.Header.Get("X-Caller")]++
 	})
 
 	load := harness.Load{Rate: billRate, Failover: true}
-	for _, addr := range p.addrs {
+	for _, addr := range bed.addrs {
 		load.URLs = append(load.URLs, "http://"+addr+"/quota")
 	}
 	load.Prepare = func(i int, req *http.Request) {
@@ -141,19 +159,19 @@ func (p *products) serveDuring(fault func(*products)) (served map[string]int) {
 
 	var sending sync.WaitGroup
 	defer sending.Wait()
-	ctx, stop := context.WithCancel(p.TB.Context())
+	ctx, stop := context.WithCancel(bed.TB.Context())
 	defer stop()
 	sending.Go(func() { load.Run(ctx) })
 
 	time.Sleep(billDelay)
-	fault(p)
-	p.WaitForRedis()
+	fault(bed)
+	bed.WaitForRedis()
 	time.Sleep(time.Second)
 	return served
 }
 
 // compareBills adds rows for the requests that were billed but not served, and served but not billed.
-func (p *products) compareBills(served map[string]int, mostUnbilled int) {
+func (bed *testbed) compareBills(served map[string]int, mostUnbilled int) {
 	time.Sleep(billDelay)
 
 	var list struct {
@@ -162,11 +180,11 @@ func (p *products) compareBills(served map[string]int, mostUnbilled int) {
 			Used int
 		}
 	}
-	resp := p.Nodes[0].AdminRequest(http.MethodGet, "/limits/quota/usage?top=all", "")
+	resp := bed.Nodes[0].AdminRequest(http.MethodGet, "/limits/quota/usage?top=all", "")
 	if resp.Status != http.StatusOK {
-		p.TB.Fatalf("cannot list the usage: %s", resp.Body)
+		bed.TB.Fatalf("cannot list the usage: %s", resp.Body)
 	}
-	resp.JSON(p.TB, &list)
+	resp.JSON(bed.TB, &list)
 
 	var total, overbilled, unbilled int
 	billed := map[string]int{}
@@ -179,9 +197,10 @@ func (p *products) compareBills(served map[string]int, mostUnbilled int) {
 		unbilled += max(requests-billed[caller], 0)
 	}
 	if total < billRate {
-		p.TB.Fatalf("only %d requests were served", total)
+		bed.TB.Fatalf("only %d requests were served", total)
 	}
 
-	p.count("billed, but not served", overbilled, 0, 0)
-	p.addRow("served, but not billed", float64(unbilled), 0, float64(mostUnbilled), "%d of %d", unbilled, total)
+	bed.addCount("billed, but not served", overbilled, exactly(0))
+	bed.addRow("served, but not billed",
+		float64(unbilled), within(0, float64(mostUnbilled)), "%d of %d", unbilled, total)
 }

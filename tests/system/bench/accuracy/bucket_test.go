@@ -2,11 +2,10 @@ package accuracy
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"testing"
 	"time"
-
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // bucket is an exact token bucket. It shares no code with the limiter, for which it is the reference.
@@ -94,83 +93,170 @@ func excessOfSpans(spans []span, rate float64) (most float64) {
 	return most
 }
 
-// every returns n times with the same gap.
-func every(first, gap time.Duration, n int) []time.Duration {
-	times := make([]time.Duration, n)
+// series describes evenly spaced requests. Without a gap, they all come at once.
+type series struct {
+	count int
+	from  time.Duration // the time of the first one
+	gap   time.Duration
+}
+
+// times returns the time of each request.
+func (s series) times() []time.Duration {
+	times := make([]time.Duration, s.count)
 	for i := range times {
-		times[i] = first + time.Duration(i)*gap
+		times[i] = s.from + time.Duration(i)*s.gap
 	}
 	return times
 }
 
 func TestExactBucketAdmitsBurstAndRefill(t *testing.T) {
-	f := func(want int, sent []time.Duration, l limit) {
-		t.Helper()
-		t.Run(testutil.CaseName(want, "of", len(sent)), func(t *testing.T) {
-			if got := exactAdmissions(sent, l); got != want {
-				t.Errorf("%+v admits %d of %d, want %d", l, got, len(sent), want)
+	tests := []struct {
+		name  string
+		limit limit
+		sent  series
+		want  int
+	}{
+		{
+			name:  "requests at once get the burst",
+			limit: limit{rate: 10, burst: 10},
+			sent:  series{count: 30},
+			want:  10,
+		},
+		{
+			name:  "just under a second",
+			limit: limit{rate: 10, burst: 10},
+			sent:  series{count: 1000, gap: time.Millisecond},
+			want:  19, // the burst, and 9 whole tokens in 999 ms
+		},
+		{
+			name:  "a whole second",
+			limit: limit{rate: 10, burst: 10},
+			sent:  series{count: 1001, gap: time.Millisecond},
+			want:  20, // the burst, and 10 tokens in 1 s
+		},
+		{
+			name:  "requests exactly at the rate need no burst",
+			limit: limit{rate: 1000, burst: 1},
+			sent:  series{count: 1000, gap: time.Millisecond},
+			want:  1000,
+		},
+		{
+			name:  "all requests come before the next token",
+			limit: limit{rate: 1000, burst: 1},
+			sent:  series{count: 1000, gap: time.Microsecond},
+			want:  1,
+		},
+		{
+			name:  "a cost of 2 halves the burst",
+			limit: limit{rate: 10, burst: 10, cost: 2},
+			sent:  series{count: 30},
+			want:  5,
+		},
+		{
+			name:  "a cost near the burst",
+			limit: limit{rate: 10, burst: 10, cost: 9},
+			sent:  series{count: 30},
+			want:  1,
+		},
+		{
+			name:  "a cost above the burst",
+			limit: limit{rate: 10, burst: 10, cost: 11},
+			sent:  series{count: 30},
+			want:  0,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			if got := exactAdmissions(test.sent.times(), test.limit); got != test.want {
+				t.Errorf("%+v admits %d of %+v, want %d", test.limit, got, test.sent, test.want)
 			}
 		})
 	}
-	f(10, every(0, 0, 30), limit{rate: 10, burst: 10})
-	f(19, every(0, time.Millisecond, 1000), limit{rate: 10, burst: 10})
-	f(20, every(0, time.Millisecond, 1001), limit{rate: 10, burst: 10})
-	f(1000, every(0, time.Millisecond, 1000), limit{rate: 1000, burst: 1})
-	f(1, every(0, time.Microsecond, 1000), limit{rate: 1000, burst: 1})
-	f(5, every(0, 0, 30), limit{rate: 10, burst: 10, cost: 2})
-	f(1, every(0, 0, 30), limit{rate: 10, burst: 10, cost: 9})
-	f(0, every(0, 0, 30), limit{rate: 10, burst: 10, cost: 11})
 }
 
-func TestExcess(t *testing.T) {
-	steady := every(0, 10*time.Millisecond, 500)
-	f := func(times []time.Duration, wantSecond, wantWindow float64) {
-		t.Helper()
-		t.Run(testutil.CaseName(len(times), "requests"), func(t *testing.T) {
-			second := excessOfSecond(times, 100)
-			window := excessOfAnyWindow(times, 100)
-			if second != wantSecond || window < wantWindow-1e-6 || window > wantWindow+1e-6 {
-				t.Errorf("%d times have %v beyond the rate in a second and %v in any window, want %v and %v", len(times), second, window, wantSecond, wantWindow)
+// The excess is the number of requests in a window, less what the rate allows in it.
+func TestExcessIsFoundInTheBusiestSecondAndTheBusiestWindow(t *testing.T) {
+	const rate = 100 // a second, so 0.1 in a millisecond
+	tests := []struct {
+		name         string
+		times        []time.Duration
+		wantInSecond float64
+		wantInWindow float64 // of any length
+	}{
+		{name: "no requests"},
+		{
+			name:         "exactly the rate",
+			times:        series{count: 500, gap: 10 * time.Millisecond}.times(),
+			wantInWindow: 1, // a window without length has one request
+		},
+		{
+			name:         "30 at once",
+			times:        series{count: 30}.times(),
+			wantInWindow: 30,
+		},
+		{
+			name:         "twice the rate for half a second",
+			times:        series{count: 100, gap: 5 * time.Millisecond}.times(),
+			wantInWindow: 1 + 99*.5, // the rate covers half of each request after the first
+		},
+		{
+			name: "exactly the rate for 2 s, then ten times the rate",
+			times: append(
+				series{count: 200, gap: 10 * time.Millisecond}.times(),
+				series{count: 150, gap: time.Millisecond, from: 2 * time.Second}.times()...,
+			),
+			wantInSecond: 150 + 85 - rate, // 150 in 0.15 s, and 85 in the 0.85 s before
+			wantInWindow: 1 + 149*.9,      // the rate covers a tenth of each fast request after the first
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			if got := excessOfSecond(test.times, rate); got != test.wantInSecond {
+				t.Errorf("got an excess of %v in a second, want %v", got, test.wantInSecond)
+			}
+			if got := excessOfAnyWindow(test.times, rate); math.Abs(got-test.wantInWindow) > 1e-6 {
+				t.Errorf("got an excess of %v in any window, want %v", got, test.wantInWindow)
 			}
 		})
 	}
-	f(nil, 0, 0)
-	f(steady, 0, 1)
-	f(every(0, 0, 30), 0, 30)
-	f(every(0, 5*time.Millisecond, 100), 0, 1+99*.5)
-	// 150 in 0.15 s and 85 in the 0.85 s before
-	f(append(steady[:200:200], every(2*time.Second, time.Millisecond, 150)...), 135, 1+149*.9)
 }
 
-// The exact bucket stays within the bounds of every scenario, whenever requests are sent.
-func TestExactBucketKeepsBounds(t *testing.T) {
-	b := newBucket(200, 50)
+// The gateway is judged by its excess over the rate, so the reference must pass the same check.
+func TestExactBucketExceedsTheRateOnlyByItsBurst(t *testing.T) {
+	const rate, burst = 200, 50
+	bucket := newBucket(rate, burst)
+
+	// Two phases of overload, with a pause in which the bucket fills up.
+	sent := append(
+		series{count: 2000, gap: 700 * time.Microsecond}.times(),
+		series{count: 9000, gap: 100 * time.Microsecond, from: 3 * time.Second}.times()...,
+	)
 	var admitted []time.Duration
-	for _, at := range append(every(0, 700*time.Microsecond, 2000), every(3*time.Second, 100*time.Microsecond, 9000)...) {
-		if b.take(at, 1) {
+	for _, at := range sent {
+		if bucket.take(at, 1) {
 			admitted = append(admitted, at)
 		}
 	}
-	if got := excessOfAnyWindow(admitted, 200); got > 50.001 || got < 49 {
-		t.Errorf("a window has %v beyond the rate, want the burst of 50", got)
+
+	if got := excessOfAnyWindow(admitted, rate); got < burst-1 || got > burst+.001 {
+		t.Errorf("a window has %v beyond the rate, want the burst of %d", got, burst)
 	}
-	if got := excessOfSecond(admitted, 200); got > 50.001 {
-		t.Errorf("a second has %v beyond the rate, want at most the burst of 50", got)
+	if got := excessOfSecond(admitted, rate); got > burst+.001 {
+		t.Errorf("a second has %v beyond the rate, want at most the burst of %d", got, burst)
 	}
 }
 
-func TestBetween(t *testing.T) {
-	times := every(0, time.Second, 10)
-	f := func(want int, from, to time.Duration) {
+func TestBetweenIncludesTheStartButNotTheEnd(t *testing.T) {
+	times := series{count: 10, gap: time.Second}.times() // 0 s, 1 s, ..., 9 s
+
+	f := func(from, to time.Duration, want []time.Duration) {
 		t.Helper()
-		t.Run(testutil.CaseName(from, to), func(t *testing.T) {
-			if got := len(between(times, from, to)); got != want {
-				t.Errorf("got %d from %s to %s, want %d", got, from, to, want)
-			}
-		})
+		if got := between(times, from, to); !slices.Equal(got, want) {
+			t.Errorf("from %s to %s: got %v, want %v", from, to, got, want)
+		}
 	}
-	f(10, 0, 10*time.Second)
-	f(2, 3*time.Second, 5*time.Second)
-	f(0, 5*time.Second, 3*time.Second)
-	f(0, time.Minute, time.Hour)
+	f(0, 10*time.Second, times)
+	f(3*time.Second, 5*time.Second, []time.Duration{3 * time.Second, 4 * time.Second})
+	f(5*time.Second, 3*time.Second, nil)
+	f(time.Minute, time.Hour, nil)
 }

@@ -51,16 +51,27 @@ func startDesign(c *benchenv.Cluster, s scenario) (addrs []string) {
 	return addrs
 }
 
-// newClient uses the defaults of the library, or the gateway's timeout and no retries.
-func newClient(tb testing.TB, addr string, defaults bool) *redis.Client {
-	options := &redis.Options{Addr: addr, MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}}
-	if !defaults {
-		options.MaxRetries = -1
-		options.DialerRetries = 1
-		options.ContextTimeoutEnabled = true
-		options.DialTimeout = redisTimeout
-		options.PoolTimeout = redisTimeout
+// defaultOptions leaves timeouts and retries at the defaults of the library.
+func defaultOptions(addr string) *redis.Options {
+	return &redis.Options{
+		Addr:                     addr,
+		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 	}
+}
+
+// failFastOptions has the gateway's timeout, and no retries.
+func failFastOptions(addr string) *redis.Options {
+	options := defaultOptions(addr)
+	options.MaxRetries = -1
+	options.DialerRetries = 1
+	options.ContextTimeoutEnabled = true
+	options.DialTimeout = redisTimeout
+	options.PoolTimeout = redisTimeout
+	return options
+}
+
+// newClient returns a client that is closed when the benchmark ends.
+func newClient(tb testing.TB, options *redis.Options) *redis.Client {
 	client := redis.NewClient(options)
 	tb.Cleanup(func() { _ = client.Close() })
 	return client
@@ -70,6 +81,7 @@ func redisRate(l limit) redis_rate.Limit {
 	return redis_rate.Limit{Rate: l.rate, Burst: l.burst, Period: time.Second}
 }
 
+// statusOf turns a decision of redis_rate into the status that a [limiter] returns.
 func statusOf(result *redis_rate.Result, err error) int {
 	switch {
 	case err != nil:
@@ -95,7 +107,7 @@ func checks(l limit, path string) []check {
 
 // threeCalls checks three buckets one after the other.
 func threeCalls(tb testing.TB, redisAddr string, l limit) limiter {
-	redis := redis_rate.NewLimiter(newClient(tb, redisAddr, true))
+	redis := redis_rate.NewLimiter(newClient(tb, defaultOptions(redisAddr)))
 	return func(path string) int {
 		for _, c := range checks(l, path) {
 			if status := statusOf(redis.Allow(context.Background(), c.key, c.limit)); status != http.StatusOK {
@@ -108,7 +120,7 @@ func threeCalls(tb testing.TB, redisAddr string, l limit) limiter {
 
 // pipelined checks three buckets at once, together with those of other requests.
 func pipelined(tb testing.TB, redisAddr string, l limit) limiter {
-	pipeline, err := newClient(tb, redisAddr, true).AutoPipeline()
+	pipeline, err := newClient(tb, defaultOptions(redisAddr)).AutoPipeline()
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -143,8 +155,9 @@ func fixedShare(tb testing.TB, redisAddr string, l limit) limiter {
 	})
 }
 
+// withFallback checks one bucket in Redis, and asks fallback for the status if that call fails.
 func withFallback(tb testing.TB, redisAddr string, l limit, fallback func() int) limiter {
-	redis := redis_rate.NewLimiter(newClient(tb, redisAddr, false))
+	redis := redis_rate.NewLimiter(newClient(tb, failFastOptions(redisAddr)))
 	return func(string) int {
 		ctx, cancel := context.WithTimeout(context.Background(), redisTimeout)
 		defer cancel()

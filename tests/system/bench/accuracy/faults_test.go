@@ -12,15 +12,10 @@ import (
 
 // The experiments in this file measure the rows of "Limits under faults" in limiter/DESIGN.md.
 
-// limitRoute returns a route whose limit has the same name as its path.
-func limitRoute(name, limit string) string {
-	return fmt.Sprintf(`path: "/%s", rate_limit: [{name: %[1]s, key_by: "header:X-Caller", %s}]`, name, limit)
-}
-
 // send sends requests one after the other, to each of the nodes in turn, and returns how many were admitted.
-func (p *products) send(requests int, path, caller string, nodes ...int) (admitted int) {
+func (bed *testbed) send(requests int, path, caller string, nodes ...int) (admitted int) {
 	for i := range requests {
-		if p.get(nodes[i%len(nodes)], path, caller, "X-Short", "1") == http.StatusOK {
+		if bed.get(nodes[i%len(nodes)], path, caller, "X-Short", "1") == http.StatusOK {
 			admitted++
 		}
 	}
@@ -28,10 +23,10 @@ func (p *products) send(requests int, path, caller string, nodes ...int) (admitt
 }
 
 // holdStreams opens requests that do not end before the experiment, and returns how many were admitted.
-func (p *products) holdStreams(requests int, path, caller string, node int) (admitted int) {
+func (bed *testbed) holdStreams(requests int, path, caller string, node int) (admitted int) {
 	for range requests {
-		if resp := p.open(node, path, caller); resp != nil {
-			p.TB.Cleanup(func() { _ = resp.Body.Close() })
+		if resp := bed.open(node, path, caller); resp != nil {
+			bed.TB.Cleanup(func() { _ = resp.Body.Close() })
 			if resp.StatusCode == http.StatusOK {
 				admitted++
 			}
@@ -40,205 +35,287 @@ func (p *products) holdStreams(requests int, path, caller string, node int) (adm
 	return admitted
 }
 
-func (p *products) count(name string, value, least, most int) {
-	p.addRow(name, float64(value), float64(least), float64(most), "%d", value)
-}
-
-// rejection adds a row for the next response of the first node: it must have the code, and Retry-After within the
-// bounds.
-func (p *products) rejection(path, caller, code string, least, most float64) {
-	resp := p.open(0, path, caller)
+// addRejection sends one more request to the first node, and adds a row for its response. That must be an error with
+// the code, and with a Retry-After of the wanted seconds.
+func (bed *testbed) addRejection(path, caller, code string, wantRetryAfter interval) {
+	resp := bed.open(nodeA, path, caller)
 	if resp == nil {
-		p.TB.Fatal("the node does not respond")
+		bed.TB.Fatal("the node does not respond")
 	}
 	defer resp.Body.Close()
+
 	var problem struct{ Code string }
 	_ = json.NewDecoder(resp.Body).Decode(&problem) // an admitted request has none
 	seconds, _ := strconv.Atoi(resp.Header.Get("Retry-After"))
 	value := float64(seconds)
 	if problem.Code != code {
-		value = -1
+		value = -1 // outside all bounds
 	}
-	p.addRow("then `"+code+"` with Retry-After, s", value, least, most, "%d, %s", seconds, problem.Code)
+	bed.addRow("then `"+code+"` with Retry-After, s", value, wantRetryAfter, "%d, %s", seconds, problem.Code)
 }
 
 // loseRedis kills Redis, and returns when all nodes have noticed it.
-func (p *products) loseRedis(path string) {
-	p.Redis.Stop()
-	p.send(10*size, path, "somebody else", 0, 1, 2)
-	waitForLocalLimits(p.Cluster)
+func (bed *testbed) loseRedis(path string) {
+	bed.Redis.Stop()
+	bed.send(10*size, path, "somebody else", allNodes...)
+	waitForLocalLimits(bed.Cluster)
 }
 
-// outageProducts measure what callers get while no node reaches Redis.
-func outageProducts() []product {
-	const quota, allowance = 600, 600 * 5 / 100
-	monthly := limitRoute("quota", "quota: 600, per: month, strict: false")
-	return []product{
+// outageExperiments measure what callers get while no node reaches Redis.
+func outageExperiments() []experiment {
+	const quota = 600
+	const allowance = quota * 5 / 100 // what all nodes together may admit of a caller without Redis
+	const monthly = `
+routes:
+  - path: "/quota"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{name: quota, key_by: "header:X-Caller", quota: 600, per: month, strict: false}]
+`
+	return []experiment{
 		{
 			name:   "a used-up quota, a rolling restart, then Redis is killed",
 			load:   "600 per month",
-			routes: []string{monthly},
-			run: func(p *products) {
-				p.count("admitted before", p.send(quota+30, "/quota", "ann", 0), quota, quota)
+			config: monthly,
+			run: func(bed *testbed) {
+				bed.addCount("admitted before", bed.send(quota+30, "/quota", "ann", nodeA), exactly(quota))
+
+				// After their restart, the nodes do not know that the quota is used up.
 				for i := range size {
-					p.RestartNode(i)
+					bed.RestartNode(i)
 				}
-				harness.WaitForMembers(p.TB, p.Nodes)
-				p.loseRedis("/quota")
-				p.count("admitted without Redis", p.send(quota, "/quota", "ann", 0, 1, 2), size, allowance)
-				p.rejection("/quota", "ann", "quota-unavailable", 5, 5)
+				harness.WaitForMembers(bed.TB, bed.Nodes)
+				bed.loseRedis("/quota")
+
+				admitted := bed.send(quota, "/quota", "ann", allNodes...)
+				bed.addCount("admitted without Redis", admitted, within(size, allowance))
+				bed.addRejection("/quota", "ann", "quota-unavailable", exactly(5))
 			},
 		},
 		{
-			name:    "quotas while Redis is killed",
-			load:    "600 per month",
+			name: "quotas while Redis is killed",
+			load: "600 per month",
+			config: `
+routes:
+  - path: "/quota"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{name: quota, key_by: "header:X-Caller", quota: 600, per: month, strict: false}]
+  - path: "/closed"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{name: closed, key_by: "header:X-Caller", quota: 600, per: month, on_redis_down: closed}]
+`,
 			isQuick: true,
-			routes:  []string{monthly, limitRoute("closed", "quota: 600, per: month, on_redis_down: closed")},
-			run: func(p *products) {
-				p.send(quota+30, "/quota", "used up", 0)
-				p.send(quota/2, "/quota", "known", 0, 1, 2)
-				p.loseRedis("/quota")
-				p.count("admitted of a caller with 300 left", p.send(quota, "/quota", "known", 0, 1, 2), allowance-size, allowance)
-				p.rejection("/quota", "known", "quota-unavailable", 5, 5)
-				p.count("admitted of a quota that the node knows to be used up", p.send(30, "/quota", "used up", 0), 0, 0)
-				p.rejection("/quota", "used up", "quota-exceeded", 1, inf)
-				p.count("admitted of a new caller", p.send(quota, "/quota", "new", 0, 1, 2), allowance-size, allowance)
-				p.count("admitted with `on_redis_down: closed`", p.send(30, "/closed", "new", 0, 1, 2), 0, 0)
-				p.rejection("/closed", "new", "quota-unavailable", 5, 5)
+			run: func(bed *testbed) {
+				bed.send(quota+30, "/quota", "used up", nodeA)
+				bed.send(quota/2, "/quota", "known", allNodes...)
+				bed.loseRedis("/quota")
+
+				admitted := bed.send(quota, "/quota", "known", allNodes...)
+				bed.addCount("admitted of a caller with 300 left", admitted, within(allowance-size, allowance))
+				bed.addRejection("/quota", "known", "quota-unavailable", exactly(5))
+
+				admitted = bed.send(30, "/quota", "used up", nodeA)
+				bed.addCount("admitted of a quota that the node knows to be used up", admitted, exactly(0))
+				bed.addRejection("/quota", "used up", "quota-exceeded", atLeast(1))
+
+				admitted = bed.send(quota, "/quota", "new", allNodes...)
+				bed.addCount("admitted of a new caller", admitted, within(allowance-size, allowance))
+
+				admitted = bed.send(30, "/closed", "new", allNodes...)
+				bed.addCount("admitted with `on_redis_down: closed`", admitted, exactly(0))
+				bed.addRejection("/closed", "new", "quota-unavailable", exactly(5))
 			},
 		},
 		{
 			name:   "a quota is used up on another node, then Redis is killed twice",
 			load:   "600 per month",
-			routes: []string{monthly},
-			run: func(p *products) {
-				used := p.send(2, "/quota", "ann", 0, 1) + p.send(quota, "/quota", "ann", 2)
-				if err := p.Redis.Client.Save(p.TB.Context()).Err(); err != nil {
-					p.TB.Fatal(err)
+			config: monthly,
+			run: func(bed *testbed) {
+				// Two nodes see the caller once, and do not learn that the third admits the rest.
+				used := bed.send(2, "/quota", "ann", nodeA, nodeB)
+				used += bed.send(quota, "/quota", "ann", nodeC)
+				if err := bed.Redis.Client.Save(bed.TB.Context()).Err(); err != nil {
+					bed.TB.Fatal(err)
 				}
-				p.loseRedis("/quota")
-				used += p.send(quota, "/quota", "ann", 0, 1, 2)
-				p.count("admitted beyond the quota", used-quota, 0, allowance)
-				p.Redis.Start()
-				p.WaitForRedis()
-				p.loseRedis("/quota")
-				p.count("admitted in the second outage", p.send(quota, "/quota", "ann", 0, 1, 2), 0, 0)
+
+				bed.loseRedis("/quota")
+				used += bed.send(quota, "/quota", "ann", allNodes...)
+				bed.addCount("admitted beyond the quota", used-quota, within(0, allowance))
+
+				bed.Redis.Start()
+				bed.WaitForRedis()
+				bed.loseRedis("/quota")
+				bed.addCount("admitted in the second outage", bed.send(quota, "/quota", "ann", allNodes...), exactly(0))
 			},
 		},
 		{
 			name: "callers stay with one node for 45 s, then Redis is killed",
 			load: "4/s, or with pauses of 4 to 42 s",
-			run:  stickyCallers,
-			routes: []string{
-				monthly,
-				limitRoute("rate", "rate: 600, per: minute, strict: false"),
-				limitRoute("six", "rate: 6, per: minute"),
-				limitRoute("hourly", "rate: 60, per: hour"),
-				limitRoute("permits", "concurrency: 6"),
-			},
+			config: `
+routes:
+  - path: "/quota"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{name: quota, key_by: "header:X-Caller", quota: 600, per: month, strict: false}]
+  - path: "/rate"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{name: rate, key_by: "header:X-Caller", rate: 600, per: minute, strict: false}]
+  - path: "/six"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{name: six, key_by: "header:X-Caller", rate: 6, per: minute}]
+  - path: "/hourly"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{name: hourly, key_by: "header:X-Caller", rate: 60, per: hour}]
+  - path: "/permits"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{name: permits, key_by: "header:X-Caller", concurrency: 6}]
+`,
+			run: stickyCallers,
 		},
 	}
 }
 
-func stickyCallers(p *products) {
-	end, _ := p.stream()
+// stickyCallers measures what callers who use only one node get without Redis: their whole rate limit, but only that
+// node's third of a quota's allowance and of the permits.
+func stickyCallers(bed *testbed) {
+	end, _ := bed.stream()
 	defer close(end)
-	for i, start := 0, time.Now(); i < 4*45; i++ {
-		time.Sleep(time.Until(start.Add(time.Duration(i) * time.Second / 4)))
-		p.send(1, "/rate", "steady", 0)
-		p.send(1, "/permits", "steady", 0)
-		p.send(1, "/quota", "steady", 0)
-		if i%16 == 0 {
-			p.send(1, "/rate", "slow", 0)
+
+	// For 45 s, each caller sends in its own rhythm.
+	const tick = time.Second / 4
+	start := time.Now()
+	for at := time.Duration(0); at < 45*time.Second; at += tick {
+		time.Sleep(time.Until(start.Add(at)))
+		bed.send(1, "/rate", "steady", nodeA)
+		bed.send(1, "/permits", "steady", nodeA)
+		bed.send(1, "/quota", "steady", nodeA)
+		if at%(4*time.Second) == 0 {
+			bed.send(1, "/rate", "slow", nodeA)
 		}
-		if i%(4*11) == 0 {
-			p.send(1, "/six", "slow", 0)
+		if at%(11*time.Second) == 0 {
+			bed.send(1, "/six", "slow", nodeA)
 		}
-		if i%(4*21) == 0 {
-			p.send(10, "/rate", "batches", 0)
-			p.send(1, "/hourly", "round robin", i/(4*21))
+		if at%(21*time.Second) == 0 {
+			bed.send(10, "/rate", "batches", nodeA)
+			nextNode := int(at / (21 * time.Second))
+			bed.send(1, "/hourly", "round robin", nextNode)
 		}
-		if i%(4*42) == 0 {
-			p.send(1, "/hourly", "slow", 0)
+		if at%(42*time.Second) == 0 {
+			bed.send(1, "/hourly", "slow", nodeA)
 		}
 	}
-	p.loseRedis("/rate")
-	p.upstream.Handle(func(http.ResponseWriter, *http.Request) {})
+
+	bed.loseRedis("/rate")
+	bed.upstream.Handle(func(http.ResponseWriter, *http.Request) {})
+
+	// Now each caller sends more than its limit.
 	for _, caller := range []string{"steady", "slow", "batches"} {
 		start := time.Now()
-		ratio := float64(p.send(900, "/rate", caller, 0)) / (600 + 10*time.Since(start).Seconds())
-		p.addRow("600 per minute, "+caller+": admitted / (B + R·t)", ratio, .95, 1.01, "%.4f", ratio)
+		admitted := bed.send(900, "/rate", caller, nodeA)
+		allowed := 600 + 10*time.Since(start).Seconds() // the burst, and 600 a minute
+		ratio := float64(admitted) / allowed
+		bed.addRow("600 per minute, "+caller+": admitted / (B + R·t)", ratio, within(.95, 1.01), "%.4f", ratio)
 	}
-	p.count("6 per minute, a request every 11 s: admitted", p.send(12, "/six", "slow", 0), 4, 6)
-	p.count("60 per hour, a request every 42 s: admitted", p.send(90, "/hourly", "slow", 0), 55, 60)
+	bed.addCount("6 per minute, a request every 11 s: admitted", bed.send(12, "/six", "slow", nodeA), within(4, 6))
+	bed.addCount("60 per hour, a request every 42 s: admitted", bed.send(90, "/hourly", "slow", nodeA), within(55, 60))
+
 	// A node does not know what the others have admitted since its last call.
-	p.count("60 per hour, round robin: admitted by all nodes", p.send(180, "/hourly", "round robin", 0, 1, 2), 50, 63)
-	p.count("quota of 600: admitted, a third of 5 % less what was unreported", p.send(60, "/quota", "steady", 0), 8, 10)
-	endOfHeld, _ := p.stream()
+	admitted := bed.send(180, "/hourly", "round robin", allNodes...)
+	bed.addCount("60 per hour, round robin: admitted by all nodes", admitted, within(50, 63))
+
+	admitted = bed.send(60, "/quota", "steady", nodeA)
+	bed.addCount("quota of 600: admitted, a third of 5 % less what was unreported", admitted, within(8, 10))
+
+	endOfHeld, _ := bed.stream()
 	defer close(endOfHeld)
-	p.count("concurrency of 6: admitted", p.holdStreams(6, "/permits", "steady", 0), 2, 2)
+	bed.addCount("concurrency of 6: admitted", bed.holdStreams(6, "/permits", "steady", nodeA), exactly(2))
 }
 
 // timeToRestore is how long nodes may need to notice an empty Redis, which they probe each second, and to restore it.
 const timeToRestore = 3 * time.Second
 
-// dataLossProducts measure what survives when Redis loses data.
-func dataLossProducts() []product {
-	small := limitRoute("quota", "quota: 20, per: month")
-	return []product{
+// dataLossExperiments measure what survives when Redis loses data.
+func dataLossExperiments() []experiment {
+	const smallQuota = `
+routes:
+  - path: "/quota"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{name: quota, key_by: "header:X-Caller", quota: 20, per: month}]
+`
+	return []experiment{
 		{
 			name:    "each master of a Redis Cluster loses its data in turn",
 			load:    "30 used-up quotas of 20",
-			routes:  []string{small},
+			config:  smallQuota,
 			masters: 3,
-			run: func(p *products) {
-				for i, master := range p.masters {
-					each := func(requests, node int) (admitted int) {
+			run: func(bed *testbed) {
+				for i, master := range bed.masters {
+					// Each round has 30 new callers, whose buckets are spread over the masters.
+					sendForEachCaller := func(requests, node int) (admitted int) {
 						for caller := range 30 {
-							admitted += p.send(requests, "/quota", fmt.Sprint(i, "-", caller), node)
+							admitted += bed.send(requests, "/quota", fmt.Sprint(i, "-", caller), node)
 						}
 						return admitted
 					}
-					each(20, 0)
-					if master.Client.DBSize(p.TB.Context()).Val() < 3 || master.Client.FlushAll(p.TB.Context()).Err() != nil {
-						p.TB.Fatal("the master has no buckets to lose")
+					sendForEachCaller(20, nodeA)
+					if master.Client.DBSize(bed.TB.Context()).Val() < 3 {
+						bed.TB.Fatal("the master has no buckets to lose")
+					}
+
+					if err := master.Client.FlushAll(bed.TB.Context()).Err(); err != nil {
+						bed.TB.Fatal(err)
 					}
 					time.Sleep(timeToRestore)
-					p.count(fmt.Sprintf("admitted by another node, master %d", i+1), each(5, 1), 0, 0)
+
+					admitted := sendForEachCaller(5, nodeB)
+					bed.addCount(fmt.Sprintf("admitted by another node, master %d", i+1), admitted, exactly(0))
 				}
 			},
 		},
 		{
 			name:    "an operator refunds a quota, then FLUSHALL",
 			load:    "20 per month",
-			routes:  []string{small},
+			config:  smallQuota,
 			isQuick: true,
-			run: func(p *products) {
-				p.send(30, "/quota", "ann", 0, 1)
-				if resp := p.Nodes[2].AdminRequest("POST", "/limits/quota?key=ann", `{"return": 20}`); resp.Status != http.StatusOK {
-					p.TB.Fatalf("cannot refund: %s", resp.Body)
+			run: func(bed *testbed) {
+				bed.send(30, "/quota", "ann", nodeA, nodeB)
+				resp := bed.Nodes[nodeC].AdminRequest("POST", "/limits/quota?key=ann", `{"return": 20}`)
+				if resp.Status != http.StatusOK {
+					bed.TB.Fatalf("cannot refund: %s", resp.Body)
 				}
 				time.Sleep(timeToRestore)
-				p.FlushRedis()
+
+				bed.FlushRedis()
 				time.Sleep(timeToRestore)
-				p.count("admitted afterwards", p.send(30, "/quota", "ann", 0, 1), 20, 20)
+
+				// The nodes have not restored the usage that was refunded.
+				bed.addCount("admitted afterwards", bed.send(30, "/quota", "ann", nodeA, nodeB), exactly(20))
 			},
 		},
 		{
-			name:    "FLUSHALL while all permits are in use",
-			load:    "4 open streams",
+			name: "FLUSHALL while all permits are in use",
+			load: "4 open streams",
+			config: `
+routes:
+  - path: "/permits"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{name: permits, key_by: "header:X-Caller", concurrency: 4}]
+`,
 			isQuick: true,
-			routes:  []string{limitRoute("permits", "concurrency: 4")},
-			run: func(p *products) {
-				end, _ := p.stream()
+			run: func(bed *testbed) {
+				end, _ := bed.stream()
 				defer close(end)
-				p.count("admitted before", p.holdStreams(5, "/permits", "ann", 0), 4, 4)
-				p.FlushRedis()
-				p.count("admitted at once by the same node", p.holdStreams(4, "/permits", "ann", 0), 0, 0)
-				p.holdStreams(4, "/permits", "bob", 0)
-				p.FlushRedis()
+				bed.addCount("admitted before", bed.holdStreams(5, "/permits", "ann", nodeA), exactly(4))
+
+				// The node that holds the permits knows them without Redis.
+				bed.FlushRedis()
+				admitted := bed.holdStreams(4, "/permits", "ann", nodeA)
+				bed.addCount("admitted at once by the same node", admitted, exactly(0))
+
+				// Another node knows them once they are restored.
+				bed.holdStreams(4, "/permits", "bob", nodeA)
+				bed.FlushRedis()
 				time.Sleep(1500 * time.Millisecond)
-				p.count("admitted by another node after 1.5 s", p.holdStreams(4, "/permits", "bob", 1), 0, 0)
+				admitted = bed.holdStreams(4, "/permits", "bob", nodeB)
+				bed.addCount("admitted by another node after 1.5 s", admitted, exactly(0))
 			},
 		},
 	}

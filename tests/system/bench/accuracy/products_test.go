@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -19,47 +20,59 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/system/bench/benchenv"
 )
 
-// product is an experiment with the limits of paid APIs: quotas, concurrency, actual costs and plans. The
+// experiment measures the limits of paid APIs: quotas, concurrency, actual costs and plans. The
 // requests are counted at the upstream, or by their statuses.
-type product struct {
+type experiment struct {
 	name      string
-	load      string // in words
-	routes    []string
-	plans     string
+	load      string   // in words
+	config    string   // routes and plans, as in the file
 	relays    bool     // nodes reach Redis through relays, which can inject faults
 	masters   int      // of a Redis Cluster; 0: a single Redis
 	sentinels bool     // Redis has a replica, and nodes find the master through sentinels
 	redisArgs []string // further arguments of each redis-server
 	isQuick   bool     // also runs with -short
-	run       func(*products)
+	run       func(*testbed)
 }
 
-// products are the nodes of one experiment, and its metrics.
-type products struct {
+// experiments returns all experiments, in the order of the table.
+func experiments() []experiment {
+	return slices.Concat(quotaExperiments(), costExperiments(), parallelExperiments(), waitingExperiments(),
+		outageExperiments(), dataLossExperiments(), billExperiments(), provenExperiments())
+}
+
+// The indexes of the three nodes.
+const (
+	nodeA = iota
+	nodeB
+	nodeC
+)
+
+var allNodes = []int{nodeA, nodeB, nodeC}
+
+// testbed is the cluster of one experiment, and its metrics.
+type testbed struct {
 	*benchenv.Cluster
 
 	addrs    []string // of the nodes
 	upstream *harness.Upstream
 	masters  []*harness.Redis // of a Redis Cluster, beginning with Redis; none: a single Redis
 
-	product product
-	timers  func() float64
-	rows    []row
+	experiment experiment
+	timers     func() float64
+	rows       []row
 }
 
-func measureProduct(tb testing.TB, e product) []row {
+// runExperiment starts a cluster, runs an experiment on it, and returns its rows of the table.
+func runExperiment(tb testing.TB, e experiment) []row {
 	tb.Helper()
 	c := benchenv.NewCluster(tb, 1)
-	p := &products{Cluster: c, upstream: c.Upstreams[0], product: e}
+	bed := &testbed{Cluster: c, upstream: c.Upstreams[0], experiment: e}
 
-	config := harness.Config{More: e.plans, Token: "a-token-for-the-admin-port"}
-	for _, route := range e.routes {
-		config.Routes = append(config.Routes, fmt.Sprintf("upstream: %q, %s", p.upstream.URL, route))
-	}
+	config := harness.Config{Token: "a-token-for-the-admin-port", Upstream: bed.upstream.URL, Sections: e.config}
 	if e.masters > 0 {
 		c.Redis.Stop()
-		p.masters = harness.StartRedisCluster(tb, e.masters, e.redisArgs...)
-		c.Redis = p.masters[0]
+		bed.masters = harness.StartRedisCluster(tb, e.masters, e.redisArgs...)
+		c.Redis = bed.masters[0]
 		config.RedisMore = "mode: cluster"
 	} else if len(e.redisArgs) > 0 {
 		c.Redis.Stop()
@@ -72,51 +85,64 @@ func measureProduct(tb testing.TB, e product) []row {
 
 	startNodes(c, config, e.relays)
 	c.WaitForRedis()
-	p.addrs = c.Addrs()
+	bed.addrs = c.Addrs()
 
-	p.timers = watchTimers()
-	e.run(p)
-	if late := p.timers(); late > maxLateTimers {
-		for i := range p.rows {
-			if p.rows[i].verdict == missed {
-				p.rows[i].verdict = invalid
+	bed.timers = watchTimers()
+	e.run(bed)
+	if late := bed.timers(); late > maxLateTimers {
+		for i := range bed.rows {
+			if bed.rows[i].verdict == missed {
+				bed.rows[i].verdict = invalid
 			}
 		}
 	}
-	return p.rows
+	return bed.rows
 }
 
-// addRow adds a row to the table.
-func (p *products) addRow(name string, value, least, most float64, format string, args ...any) {
-	b := bound{metric: name, least: least, most: most}
-	verdict := holds
-	if math.IsNaN(value) || value < least || value > most {
-		verdict = missed
+// addRow adds a metric to the table, and judges its value. The format and its arguments say how the value is shown.
+func (bed *testbed) addRow(metric string, value float64, want interval, format string, args ...any) {
+	verdict := missed
+	if want.contains(value) {
+		verdict = holds
 	}
-	p.rows = append(p.rows, row{p.product.name, p.product.load, "", name, b.String(), fmt.Sprintf(format, args...), verdict})
+	bed.rows = append(bed.rows, row{
+		scenario: bed.experiment.name,
+		load:     bed.experiment.load,
+		metric:   metric,
+		bounds:   want.String(),
+		observed: fmt.Sprintf(format, args...),
+		verdict:  verdict,
+	})
 }
 
-// get sends a request to a node for a caller and returns its status, or 0.
-func (p *products) get(node int, path, caller string, headers ...string) int {
+// addCount is like addRow, for a whole number.
+func (bed *testbed) addCount(metric string, count int, want interval) {
+	bed.addRow(metric, float64(count), want, "%d", count)
+}
+
+// get sends a request to a node for a caller and returns its status, or 0 after an error. The index of the node wraps
+// around, so that a loop counter uses the nodes in turn.
+func (bed *testbed) get(node int, path, caller string, headers ...string) int {
 	headers = append([]string{"X-Caller", caller}, headers...)
-	resp, _ := productClient.Send(context.Background(), http.MethodGet, "http://"+p.addrs[node%size]+path, "", headers...)
+	url := "http://" + bed.addrs[node%size] + path
+	resp, _ := experimentClient.Send(context.Background(), http.MethodGet, url, "", headers...)
 	return resp.Status
 }
 
-// open is like get, but the response continues until its body is closed.
-func (p *products) open(node int, path, caller string) *http.Response {
-	url := "http://" + p.addrs[node%size] + path
-	resp, _ := productClient.Open(context.Background(), http.MethodGet, url, "", "X-Caller", caller) // nil after an error
+// open is like get, but the response continues until its body is closed. It returns nil after an error.
+func (bed *testbed) open(node int, path, caller string) *http.Response {
+	url := "http://" + bed.addrs[node%size] + path
+	resp, _ := experimentClient.Open(context.Background(), http.MethodGet, url, "", "X-Caller", caller)
 	return resp
 }
 
-var productClient = &harness.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 256}, Timeout: 5 * time.Minute}
+var experimentClient = &harness.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 256}, Timeout: 5 * time.Minute}
 
-// offer sends requests at a steady rate to some of the nodes, and returns how many were admitted.
-func (p *products) offer(perSecond int, duration time.Duration, caller string, nodes ...int) int {
+// offer sends requests for /quota at a steady rate to some of the nodes, and returns how many were admitted.
+func (bed *testbed) offer(perSecond int, duration time.Duration, caller string, nodes ...int) int {
 	var urls []string
 	for _, node := range nodes {
-		urls = append(urls, "http://"+p.addrs[node]+"/quota")
+		urls = append(urls, "http://"+bed.addrs[node]+"/quota")
 	}
 	load := harness.Load{
 		URLs:        urls,
@@ -131,9 +157,9 @@ func (p *products) offer(perSecond int, duration time.Duration, caller string, n
 	return load.Run(context.Background()).Count(http.StatusOK)
 }
 
-// respondWithCost lets the upstream respond with the cost that the request names.
-func (p *products) respondWithCost() {
-	p.upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+// respondWithCost lets the upstream respond with the cost that the request names in X-Cost.
+func (bed *testbed) respondWithCost() {
+	bed.upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		time.Sleep(20 * time.Millisecond)
 		w.Header().Set("Content-Type", "application/json")
 		fmt.Fprintf(w, `{"text": "hello", "usage": {"total_tokens": %s}}`, r.Header.Get("X-Cost"))
@@ -141,12 +167,12 @@ func (p *products) respondWithCost() {
 }
 
 // stream lets the upstream send events. Each value in end ends one stream, and closing it ends all. most is the largest
-// number of requests at the same time.
-func (p *products) stream() (end chan struct{}, most *atomic.Int64) {
+// number of requests at the same time. The stream of a request with the header X-Short ends by itself after 10 ms.
+func (bed *testbed) stream() (end chan struct{}, most *atomic.Int64) {
 	end = make(chan struct{})
 	var current atomic.Int64
 	most = new(atomic.Int64)
-	p.upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+	bed.upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		n := current.Add(1)
 		defer current.Add(-1)
 		for old := most.Load(); n > old && !most.CompareAndSwap(old, n); old = most.Load() {
@@ -166,111 +192,159 @@ func (p *products) stream() (end chan struct{}, most *atomic.Int64) {
 	return end, most
 }
 
-const quotaSize, quotaLoad = 10_000, 1500
+const (
+	quotaSize = 10_000 // requests in a month
+	quotaLoad = 1500   // requests per second
+)
 
-func quotaProducts() []product {
-	const route = `path: "/quota", rate_limit: [{key_by: "header:X-Caller", quota: 10000, per: month, strict: false}]`
-	lossOf := func(name string, lose func(*products)) product {
-		return product{
+// quotaExperiments measure how exact a quota stays when Redis loses its counters, a node is cut off or a plan changes.
+func quotaExperiments() []experiment {
+	const monthlyQuota = `
+routes:
+  - path: "/quota"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{key_by: "header:X-Caller", quota: 10000, per: month, strict: false}]
+`
+	lossOf := func(name string, lose func(*testbed)) experiment {
+		return experiment{
 			name:   "quota, " + name,
 			load:   "10,000 per month, 1500/s",
-			routes: []string{route},
-			run: func(p *products) {
-				passed := p.offer(quotaLoad, time.Second, "ann", 0, 1, 2)
-				if err := p.Redis.Client.Save(context.Background()).Err(); err != nil { // an old copy
-					p.TB.Fatal(err)
-				}
-				passed += p.offer(quotaLoad, 2*time.Second, "ann", 0, 1, 2)
-				var losing sync.WaitGroup
-				losing.Go(func() { time.Sleep(300 * time.Millisecond); lose(p) })
-				passed += p.offer(quotaLoad, 6*time.Second, "ann", 0, 1, 2)
-				losing.Wait()
-				p.WaitForRedis() // until then, nodes admit only a little
-				passed += p.offer(quotaLoad, 4*time.Second, "ann", 0, 1, 2)
-				p.addRow("admitted / quota", float64(passed)/quotaSize, .97, 1.01, "%d", passed)
-
-				passed = p.offer(quotaLoad, 3*time.Second, "bob", 0)
-				time.Sleep(1100 * time.Millisecond) // at most a second until the nodes notice the loss
-				lose(p)
-				passed += p.offer(quotaLoad, 6*time.Second, "bob", 1)
-				p.addRow("the same, and the caller moves to another node", float64(passed)/quotaSize, .97, 1+2*float64(quotaLoad)/quotaSize, "%d", passed)
-			},
+			config: monthlyQuota,
+			run:    func(bed *testbed) { quotaAfterLoss(bed, lose) },
 		}
 	}
-	return []product{
-		lossOf("FLUSHALL", func(p *products) { p.FlushRedis() }),
-		lossOf("Redis restarts from an old copy", func(p *products) { p.Redis.Stop(); p.Redis.Start() }),
-		lossOf("Redis restarts without data", func(p *products) {
-			if err := p.Redis.Client.FlushAll(context.Background()).Err(); err != nil {
-				p.TB.Fatal(err)
+	return []experiment{
+		lossOf("FLUSHALL", func(bed *testbed) { bed.FlushRedis() }),
+		lossOf("Redis restarts from an old copy", func(bed *testbed) {
+			bed.Redis.Stop()
+			bed.Redis.Start()
+		}),
+		lossOf("Redis restarts without data", func(bed *testbed) {
+			if err := bed.Redis.Client.FlushAll(context.Background()).Err(); err != nil {
+				bed.TB.Fatal(err)
 			}
-			if err := p.Redis.Client.Save(context.Background()).Err(); err != nil {
-				p.TB.Fatal(err)
+			if err := bed.Redis.Client.Save(context.Background()).Err(); err != nil {
+				bed.TB.Fatal(err)
 			}
-			p.Redis.Stop()
-			p.Redis.Start()
+			bed.Redis.Stop()
+			bed.Redis.Start()
 		}),
 		{
 			name:   "quota, one node cut off from Redis",
 			load:   "10,000 per month, 1500/s",
-			routes: []string{route},
+			config: monthlyQuota,
 			relays: true,
-			run: func(p *products) {
-				before := p.offer(quotaLoad, 3*time.Second, "ann", 0, 1, 2)
-				p.RedisRelays[size-1].SetFault(harness.Hang, 1)
+			run: func(bed *testbed) {
+				before := bed.offer(quotaLoad, 3*time.Second, "ann", allNodes...)
 				left := quotaSize - before
-				after := p.offer(quotaLoad, 7*time.Second, "ann", 0, 1, 2)
+
+				bed.RedisRelays[nodeC].SetFault(harness.Hang, 1)
+				after := bed.offer(quotaLoad, 7*time.Second, "ann", allNodes...)
+
+				// Without Redis, the node may admit its third of 5 % of the quota, which the others do not know.
 				most := 1 + (quotaSize*.05/size+1)/float64(left)
-				p.addRow("admitted / what was left", float64(after)/float64(left), .97, most, "%d of %d", after, left)
+				ratio := float64(after) / float64(left)
+				bed.addRow("admitted / what was left", ratio, within(.97, most), "%d of %d", after, left)
 			},
 		},
 		{
-			name:    "upgrade with a used quota",
-			load:    "30 a day, then 100 a day",
-			routes:  []string{`path: "/a", auth_required: true`},
+			name: "upgrade with a used quota",
+			load: "30 a day, then 100 a day",
+			config: `
+plans:
+  default: [{quota: 30, per: day}]
+  pro: [{quota: 100, per: day}]
+routes:
+  - path: "/a"
+    upstream: "${UPSTREAM}"
+    auth_required: true
+`,
 			isQuick: true,
-			plans:   "plans: {default: [{quota: 30, per: day}], pro: [{quota: 100, per: day}]}",
-			run: func(p *products) {
-				count := func(plan string) (passed int) {
-					token := harness.SignToken(p.TB, "HS256", harness.Secret, map[string]any{
+			run: func(bed *testbed) {
+				useUpQuota := func(plan string) (passed int) {
+					token := harness.SignToken(bed.TB, "HS256", harness.Secret, map[string]any{
 						"iss":  "api-gateway",
 						"sub":  "ann",
 						"exp":  time.Now().Add(time.Hour).Unix(),
 						"plan": plan,
 					})
 					for i := range 150 {
-						if p.get(i, "/a", "", "Authorization", "Bearer "+token) == http.StatusOK {
+						if bed.get(i, "/a", "", "Authorization", "Bearer "+token) == http.StatusOK {
 							passed++
 						}
 					}
 					return passed
 				}
-				before := count("")
-				after := count("pro")
-				p.addRow("admitted before", float64(before), 30, 30, "%d", before)
-				p.addRow("admitted after", float64(after), 70, 70, "%d", after)
+
+				before := useUpQuota("")
+				after := useUpQuota("pro")
+
+				bed.addCount("admitted before", before, exactly(30))
+				bed.addCount("admitted after", after, exactly(100-30))
 			},
 		},
 	}
 }
 
-func costProducts() []product {
+// quotaAfterLoss lets Redis lose the counters of two callers who send more than their quota. The nodes must restore
+// the counters, so that neither caller gets a second quota.
+func quotaAfterLoss(bed *testbed, lose func(*testbed)) {
+	// Ann uses all nodes. Redis saves a copy after her first second, which is outdated when it loses its data.
+	passed := bed.offer(quotaLoad, time.Second, "ann", allNodes...)
+	if err := bed.Redis.Client.Save(context.Background()).Err(); err != nil {
+		bed.TB.Fatal(err)
+	}
+	passed += bed.offer(quotaLoad, 2*time.Second, "ann", allNodes...)
+
+	var losing sync.WaitGroup
+	losing.Go(func() {
+		time.Sleep(300 * time.Millisecond)
+		lose(bed)
+	})
+	passed += bed.offer(quotaLoad, 6*time.Second, "ann", allNodes...)
+	losing.Wait()
+
+	bed.WaitForRedis() // until then, nodes admit only a little
+	passed += bed.offer(quotaLoad, 4*time.Second, "ann", allNodes...)
+	bed.addRow("admitted / quota", float64(passed)/quotaSize, within(.97, 1.01), "%d", passed)
+
+	// Bob uses one node before the loss, and another one after it. He may gain two seconds of his load.
+	passed = bed.offer(quotaLoad, 3*time.Second, "bob", nodeA)
+	time.Sleep(1100 * time.Millisecond) // at most a second until the nodes notice the loss
+	lose(bed)
+	passed += bed.offer(quotaLoad, 6*time.Second, "bob", nodeB)
+
+	most := 1 + 2*float64(quotaLoad)/quotaSize
+	bed.addRow("the same, and the caller moves to another node",
+		float64(passed)/quotaSize, within(.97, most), "%d", passed)
+}
+
+// costExperiments measure limits that charge an estimate first, and the actual cost when the upstream has responded.
+func costExperiments() []experiment {
 	const budget = 40_000
-	route := fmt.Sprintf(`path: "/a", rate_limit: [{key_by: "header:X-Caller", quota: %d, per: month, cost: 700, cost_from: "json:usage.total_tokens"}]`, budget)
+	const monthlyBudget = `
+routes:
+  - path: "/a"
+    upstream: "${UPSTREAM}"
+    rate_limit:
+      - {key_by: "header:X-Caller", quota: 40000, per: month, cost: 700, cost_from: "json:usage.total_tokens"}
+`
 	// spend uses three quarters of a budget, then sends 50 requests at once. It returns the tokens of all admitted
 	// requests.
-	spend := func(p *products, caller string, cost func() int) int {
-		used := 0
+	spend := func(bed *testbed, caller string, cost func() int) int {
 		request := func(node, tokens int) int {
-			if p.get(node, "/a", caller, "X-Cost", strconv.Itoa(tokens)) == http.StatusOK {
+			if bed.get(node, "/a", caller, "X-Cost", strconv.Itoa(tokens)) == http.StatusOK {
 				return tokens
 			}
 			return 0
 		}
+
+		used := 0
 		for i := 0; used < budget*3/4-700; i++ {
 			used += request(i, cost())
 		}
 		time.Sleep(50 * time.Millisecond) // the last cost is known everywhere
+
 		var atOnce atomic.Int64
 		var all sync.WaitGroup
 		for i := range 50 {
@@ -280,134 +354,167 @@ func costProducts() []product {
 		all.Wait()
 		return used + int(atOnce.Load())
 	}
-	return []product{
+	return []experiment{
 		{
 			name:    "50 requests at once, equal costs",
 			load:    "budget of 40,000 tokens, 700 each",
-			routes:  []string{route},
+			config:  monthlyBudget,
 			isQuick: true,
-			run: func(p *products) {
-				p.respondWithCost()
-				used := spend(p, "ann", func() int { return 700 })
-				p.addRow("used / budget", float64(used)/budget, .9, 1, "%d", used)
+			run: func(bed *testbed) {
+				bed.respondWithCost()
+
+				used := spend(bed, "ann", func() int { return 700 })
+
+				bed.addRow("used / budget", float64(used)/budget, within(.9, 1), "%d", used)
 			},
 		},
 		{
 			name:   "50 requests at once, different costs",
 			load:   "budget of 40,000 tokens, 700 each, σ 0.5",
-			routes: []string{route},
-			run: func(p *products) {
-				p.respondWithCost()
+			config: monthlyBudget,
+			run: func(bed *testbed) {
+				bed.respondWithCost()
+				// The costs are log-normal with σ = 0.5. Subtracting σ²/2 keeps their mean at 700.
 				random := rand.New(rand.NewPCG(1, 2))
-				sum := 0.
-				worst := 0.
+				cost := func() int { return int(700 * math.Exp(.5*random.NormFloat64()-.125)) }
+
 				const runs = 20
+				var sum, worst float64
 				for i := range runs {
-					used := spend(p, fmt.Sprint("team", i), func() int { return int(700 * math.Exp(.5*random.NormFloat64()-.125)) })
+					used := spend(bed, fmt.Sprint("team", i), cost)
 					over := float64(used)/budget - 1
-					sum, worst = sum+over, max(worst, over)
+					sum += over
+					worst = max(worst, over)
 				}
-				p.addRow("beyond the budget, mean of 20 runs", sum/runs, -inf, .05, "%.4f", sum/runs)
-				p.addRow("the same, worst run", worst, -inf, .25, "%.4f", worst)
+
+				bed.addRow("beyond the budget, mean of 20 runs", sum/runs, atMost(.05), "%.4f", sum/runs)
+				bed.addRow("the same, worst run", worst, atMost(.25), "%.4f", worst)
 			},
 		},
 		{
-			name:   "tokens per minute",
-			load:   "60,000 per minute, 50 each, 3 times as many",
-			routes: []string{`path: "/quota", rate_limit: [{key_by: "header:X-Caller", rate: 60000, per: minute, burst: 2000, cost: 50, cost_from: "json:usage.total_tokens"}]`},
-			run: func(p *products) {
+			name: "tokens per minute",
+			load: "60,000 per minute, 50 each, 3 times as many",
+			config: `
+routes:
+  - path: "/quota"
+    upstream: "${UPSTREAM}"
+    rate_limit:
+      - key_by: "header:X-Caller"
+        rate: 60000
+        per: minute
+        burst: 2000
+        cost: 50
+        cost_from: "json:usage.total_tokens"
+`,
+			run: func(bed *testbed) {
 				var used atomic.Int64
-				p.upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
-					tokens := 25 + rand.IntN(51)
+				bed.upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+					tokens := 25 + rand.IntN(51) // 50 on average
 					used.Add(int64(tokens))
 					w.Header().Set("Content-Type", "application/json")
 					fmt.Fprintf(w, `{"usage": {"total_tokens": %d}}`, tokens)
 				})
+
 				start := time.Now()
-				p.offer(60, 15*time.Second, "ann", 0, 1, 2)
-				due := 2000 + 1000*time.Since(start).Seconds()
-				p.addRow("used / (B + R·T)", float64(used.Load())/due, .9, 1.01, "%.4f", float64(used.Load())/due)
+				bed.offer(60, 15*time.Second, "ann", allNodes...) // 3,000 tokens a second
+
+				allowed := 2000 + 1000*time.Since(start).Seconds() // the burst, and 60,000 a minute
+				ratio := float64(used.Load()) / allowed
+				bed.addRow("used / (B + R·T)", ratio, within(.9, 1.01), "%.4f", ratio)
 			},
 		},
 	}
 }
 
-func parallelProducts() []product {
-	const four = `path: "/a", rate_limit: [{key_by: "header:X-Caller", concurrency: 4}]`
-	greedy := func(p *products) int64 {
-		end, most := p.stream()
+// parallelExperiments measure concurrency limits, whose permits all nodes share.
+func parallelExperiments() []experiment {
+	const fourPermits = `
+routes:
+  - path: "/a"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{key_by: "header:X-Caller", concurrency: 4}]
+`
+	// mostAtOnce lets 12 clients send for 3 s, and returns the most requests that the upstream had at the same time.
+	mostAtOnce := func(bed *testbed) int {
+		end, most := bed.stream()
 		defer close(end)
 		var all sync.WaitGroup
 		for i := range 12 {
 			all.Go(func() {
 				for start := time.Now(); time.Since(start) < 3*time.Second; {
-					if p.get(i, "/a", "ann", "X-Short", "1") != http.StatusOK {
+					if bed.get(i, "/a", "ann", "X-Short", "1") != http.StatusOK {
 						time.Sleep(time.Millisecond)
 					}
 				}
 			})
 		}
 		all.Wait()
-		return most.Load()
+		return int(most.Load())
 	}
-	// hold opens requests that do not end, each on the next node.
-	hold := func(p *products, nodes ...int) (open []*http.Response) {
+	// hold opens a request that does not end on each of these nodes, and returns those that were admitted.
+	hold := func(bed *testbed, nodes ...int) (open []*http.Response) {
 		for _, node := range nodes {
-			if resp := p.open(node, "/a", "ann"); resp != nil && resp.StatusCode == http.StatusOK {
+			if resp := bed.open(node, "/a", "ann"); resp != nil && resp.StatusCode == http.StatusOK {
 				open = append(open, resp)
 			}
 		}
 		return open
 	}
-	return []product{
+	return []experiment{
 		{
 			name:    "4 parallel requests",
 			load:    "12 clients that send all the time",
-			routes:  []string{four},
+			config:  fourPermits,
 			isQuick: true,
-			run: func(p *products) {
-				most := greedy(p)
-				p.addRow("most at once at the upstream", float64(most), 4, 4, "%d", most)
-				p.Redis.Stop()
-				waitForLocalLimits(p.Cluster)
-				most = greedy(p)
-				p.addRow("the same without Redis", float64(most), 3, 4, "%d", most)
+			run: func(bed *testbed) {
+				bed.addCount("most at once at the upstream", mostAtOnce(bed), exactly(4))
+
+				bed.Redis.Stop()
+				waitForLocalLimits(bed.Cluster)
+				bed.addCount("the same without Redis", mostAtOnce(bed), within(3, 4))
 			},
 		},
 		{
-			name:    "one request after the other, limit 1",
-			load:    "1,000, each to the next node",
+			name: "one request after the other, limit 1",
+			load: "1,000, each to the next node",
+			config: `
+routes:
+  - path: "/a"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{key_by: "header:X-Caller", concurrency: 1}]
+`,
 			isQuick: true,
-			routes:  []string{`path: "/a", rate_limit: [{key_by: "header:X-Caller", concurrency: 1}]`},
-			run: func(p *products) {
+			run: func(bed *testbed) {
 				rejected := 0
 				for i := range 1000 {
-					if p.get(i, "/a", "ann") != http.StatusOK {
+					if bed.get(i, "/a", "ann") != http.StatusOK {
 						rejected++
 					}
 				}
-				p.addRow("rejected", float64(rejected), 0, 0, "%d", rejected)
+				bed.addCount("rejected", rejected, exactly(0))
 			},
 		},
 		{
 			name:   "a node is killed",
 			load:   "with 4 open streams",
-			routes: []string{four},
-			run: func(p *products) {
-				end, _ := p.stream()
+			config: fourPermits,
+			run: func(bed *testbed) {
+				end, _ := bed.stream()
 				defer close(end)
-				if open := hold(p, 2, 2, 2, 2); len(open) != 4 {
-					p.TB.Fatalf("only %d streams are open", len(open))
+				if open := hold(bed, nodeC, nodeC, nodeC, nodeC); len(open) != 4 {
+					bed.TB.Fatalf("only %d streams are open", len(open))
 				}
-				p.Nodes[2].Kill()
+
+				bed.Nodes[nodeC].Kill()
 				start := time.Now()
 				var open []*http.Response
 				for len(open) < 4 && time.Since(start) < time.Minute {
-					open = append(open, hold(p, 0)...)
+					open = append(open, hold(bed, nodeA)...)
 					time.Sleep(10 * time.Millisecond)
 				}
+
 				took := time.Since(start).Seconds()
-				p.addRow("all 4 permits are free after, s", took, 0, 16, "%.1f", took)
+				bed.addRow("all 4 permits are free after, s", took, within(0, 16), "%.1f", took)
 				for _, resp := range open {
 					_ = resp.Body.Close()
 				}
@@ -416,72 +523,86 @@ func parallelProducts() []product {
 		{
 			name:   "a stream ends",
 			load:   "limit 4, on another node",
-			routes: []string{four},
-			run: func(p *products) {
-				end, _ := p.stream()
+			config: fourPermits,
+			run: func(bed *testbed) {
+				end, _ := bed.stream()
 				defer close(end)
-				if open := hold(p, 0, 0, 0, 0); len(open) != 4 {
-					p.TB.Fatalf("only %d streams are open", len(open))
+				if open := hold(bed, nodeA, nodeA, nodeA, nodeA); len(open) != 4 {
+					bed.TB.Fatalf("only %d streams are open", len(open))
 				}
-				worst := time.Duration(0)
+
+				// One stream ends, and another node tries until it gets the permit.
+				var worst time.Duration
 				for range 20 {
 					end <- struct{}{}
 					start := time.Now()
-					for len(hold(p, 1)) == 0 {
+					for len(hold(bed, nodeB)) == 0 {
 					}
 					worst = max(worst, time.Since(start))
 				}
-				p.addRow("its permit is free after, ms, worst of 20", float64(worst.Milliseconds()), 0, 50, "%d", worst.Milliseconds())
+
+				bed.addCount("its permit is free after, ms, worst of 20", int(worst.Milliseconds()), within(0, 50))
 			},
 		},
 		{
-			name:   "requests beyond 4 parallel ones",
-			load:   "600/s",
-			routes: []string{four, strings.Replace(four, "/a", "/quota", 1)},
-			run: func(p *products) {
-				end, _ := p.stream()
+			name: "requests beyond 4 parallel ones",
+			load: "600/s",
+			config: `
+routes:
+  - path: "/a"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{key_by: "header:X-Caller", concurrency: 4}]
+  - path: "/quota"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{key_by: "header:X-Caller", concurrency: 4}]
+`,
+			run: func(bed *testbed) {
+				end, _ := bed.stream()
 				defer close(end)
 				for range 4 {
-					if resp := p.open(0, "/quota", "ann"); resp == nil || resp.StatusCode != http.StatusOK {
-						p.TB.Fatal("a stream cannot be opened")
+					if resp := bed.open(nodeA, "/quota", "ann"); resp == nil || resp.StatusCode != http.StatusOK {
+						bed.TB.Fatal("a stream cannot be opened")
 					}
 				}
-				before := p.Redis.Scripts()
-				passed := p.offer(600, 5*time.Second, "ann", 0, 1, 2)
-				perRequest := float64(p.Redis.Scripts()-before) / 3000
-				p.addRow("admitted", float64(passed), 0, 0, "%d", passed)
-				p.addRow("scripts per request", perRequest, 0, .6, "%.2f", perRequest)
+
+				before := bed.Redis.Scripts()
+				passed := bed.offer(600, 5*time.Second, "ann", allNodes...)
+				perRequest := float64(bed.Redis.Scripts()-before) / (600 * 5)
+
+				bed.addCount("admitted", passed, exactly(0))
+				bed.addRow("scripts per request", perRequest, within(0, .6), "%.2f", perRequest)
 			},
 		},
 	}
 }
 
-// provenProducts are exact: tests prove them, and the table only repeats their results.
-func provenProducts() []product {
-	proven := func(name, dir, test string) product {
+// provenExperiments are exact: tests prove them, and the table only repeats their results.
+func provenExperiments() []experiment {
+	proven := func(name, dir, test string) experiment {
 		command := "go test -run " + test + " ./" + dir
 		if inModule, ok := strings.CutPrefix(dir, "tests/system/"); ok {
 			command = "go test -C tests/system -run " + test + " ./" + inModule
 		}
-		return product{
+		return experiment{
 			name: name,
 			load: "`" + command + "`",
-			run: func(p *products) {
+			run: func(bed *testbed) {
 				cmd := exec.Command("go", "test", "-count=1", "-pgo=off", "-v", "-run", "^"+test+"$")
 				cmd.Dir = harness.Path(dir)
 				out, err := cmd.CombinedOutput()
 				passed := strings.Count(string(out), "\n--- PASS: Test") // without subtests, which are indented
 				if err != nil {
-					p.TB.Logf("%s", out)
+					bed.TB.Logf("%s", out)
 					passed = 0
 				}
-				p.addRow("passed tests", float64(passed), 1, inf, "%d", passed)
+				bed.addCount("passed tests", passed, atLeast(1))
 			},
 		}
 	}
-	return []product{
+	return []experiment{
 		proven("days with 23 and 25 hours, last second of a month", "limiter/quota", "TestQuotaBeginsAgainAtMidnight"),
-		proven("a master that is cut off stops writing, its successor writes", "tests/system/release/machines", "TestCutOffMasterStopsWriting"),
+		proven("a master that is cut off stops writing, its successor writes",
+			"tests/system/release/machines", "TestCutOffMasterStopsWriting"),
 		proven("the script and the nodes compute the same", "limiter", "TestDecisionsMatchReference"),
 		proven("the same for quotas", "limiter/quota", "TestQuotaMatchesReference"),
 	}

@@ -2,7 +2,6 @@ package accuracy
 
 import (
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"syscall"
@@ -64,15 +63,26 @@ func shortScenarios() []scenario {
 			loads:    small,
 			duration: 2 * second,
 			events:   afterBurst(),
-			bounds:   []bound{admitted(1, .5, 2), scriptsPerSecond(1000), serverErrors()},
+			bounds:   []bound{admitted(within(.5, 2)), scriptsPerSecond(atMost(1000)), serverErrors()},
 		},
 		{
 			name:       "short: Redis killed",
 			loads:      small,
 			duration:   4 * second,
 			relayRedis: true,
-			events:     []event{{second, redisDown, killRedis}, {second, "", waitForLocalLimits}, {second, limitsLocally, nil}, {2 * second, redisUp, startRedis}},
-			bounds:     []bound{admittedBetween(redisDown, redisUp, .5, 2), serverErrors(), slowChecks(redisDown, redisUp), excessWhenDown(1), excessWhenUp(2)},
+			events: []event{
+				{at: second, name: redisDown, do: killRedis},
+				{at: second, do: waitForLocalLimits},
+				{at: second, name: limitsLocally},
+				{at: 2 * second, name: redisUp, do: startRedis},
+			},
+			bounds: []bound{
+				admittedBetween(redisDown, redisUp, within(.5, 2)),
+				serverErrors(),
+				slowChecks(redisDown, redisUp),
+				excessWhenDown(atMost(1)),
+				excessWhenUp(atMost(2)),
+			},
 		},
 		{
 			name:     "short: fail open without Redis",
@@ -80,7 +90,7 @@ func shortScenarios() []scenario {
 			duration: second,
 			noRedis:  true,
 			design:   failOpen,
-			bounds:   []bound{admitted(1, 1.5, 50)},
+			bounds:   []bound{admitted(within(1.5, 50))},
 		},
 		{
 			name:     "short: a share of the limit without Redis",
@@ -88,33 +98,40 @@ func shortScenarios() []scenario {
 			duration: second,
 			noRedis:  true,
 			design:   fixedShare,
-			bounds:   []bound{admitted(1, .5, 1.1)},
+			bounds:   []bound{admitted(within(.5, 1.1))},
 		},
 	}
 }
 
+// sharedBucket is one bucket for all clients, with a rate and a burst of 1,000.
 func sharedBucket() limit { return limit{keyBy: "global", rate: rate, burst: burst} }
 
 // overload offers three times the limit on one bucket.
 func overload(l limit) []load { return []load{{limit: l, rate: offered, clients: 1}} }
 
+// skewedOverload is like overload, but the nodes receive 80, 15 and 5 % of the requests.
 func skewedOverload(l limit) []load {
 	return []load{{limit: l, rate: offered, clients: 1, skewed: true}}
 }
 
-func afterBurst() []event { return []event{{second, burstUsed, nil}} }
+// afterBurst names the moment from which scriptsPerSecond counts.
+func afterBurst() []event { return []event{{at: second, name: burstUsed}} }
 
+// healthyRedis has no faults. Nodes lease tokens in batches unless a limit is strict, so they need few scripts.
 func healthyRedis() []scenario {
-	strict := sharedBucket()
-	global := sharedBucket()
-	byIP := sharedBucket()
-	strict.strict = true
-	global.global = true
-	byIP.keyBy = "ip"
+	strict := limit{keyBy: "global", rate: rate, burst: burst, strict: true}
+	global := limit{keyBy: "global", rate: rate, burst: burst, global: true}
+	byIP := limit{keyBy: "ip", rate: rate, burst: burst}
 	small := limit{keyBy: "ip", rate: 10, burst: 10}
-	leases := []bound{admitted(1, .985, 1.001), anyWindow(1), scriptsPerSecond(85), serverErrors()}
+	leases := []bound{admitted(within(.985, 1.001)), anyWindow(atMost(1)), scriptsPerSecond(atMost(85)), serverErrors()}
 	return []scenario{
-		{name: "leases, even", loads: overload(sharedBucket()), duration: 8 * second, events: afterBurst(), bounds: leases},
+		{
+			name:     "leases, even",
+			loads:    overload(sharedBucket()),
+			duration: 8 * second,
+			events:   afterBurst(),
+			bounds:   leases,
+		},
 		{
 			name:     "leases, skewed",
 			loads:    skewedOverload(sharedBucket()),
@@ -127,50 +144,50 @@ func healthyRedis() []scenario {
 			loads:    overload(global),
 			duration: 4 * second,
 			events:   afterBurst(),
-			bounds:   []bound{admitted(1, .985, 1.001), scriptsPerSecond(85)},
+			bounds:   []bound{admitted(within(.985, 1.001)), scriptsPerSecond(atMost(85))},
 		},
 		{
 			name:     "leases, one client address",
 			loads:    overload(byIP),
 			duration: 4 * second,
 			events:   afterBurst(),
-			bounds:   []bound{admitted(1, .985, 1.001), scriptsPerSecond(85)},
+			bounds:   []bound{admitted(within(.985, 1.001)), scriptsPerSecond(atMost(85))},
 		},
 		{
 			name:     "strict, even",
 			loads:    overload(strict),
 			duration: 5 * second,
-			bounds:   []bound{admitted(1, .99, 1.001), anyWindow(1), shown(scriptsPerRequest(1))},
+			bounds:   []bound{admitted(within(.99, 1.001)), anyWindow(atMost(1)), scriptsPerRequest(unbounded)},
 		},
 		{
 			name:     "strict, skewed",
 			loads:    skewedOverload(strict),
 			duration: 5 * second,
-			bounds:   []bound{admitted(1, .99, 1.001), anyWindow(1), shown(scriptsPerRequest(1))},
+			bounds:   []bound{admitted(within(.99, 1.001)), anyWindow(atMost(1)), scriptsPerRequest(unbounded)},
 		},
 		{
 			name:     "new client addresses only",
 			loads:    []load{{limit: small, rate: 1000}},
 			duration: 4 * second,
-			bounds:   []bound{scriptsPerRequest(1.001), serverErrors()},
+			bounds:   []bound{scriptsPerRequest(atMost(1.001)), serverErrors()},
 		},
 		{
 			name:     "sixty client addresses",
 			loads:    []load{{limit: small, rate: 1800, clients: 60}},
 			duration: 4 * second,
-			bounds:   []bound{admitted(1, .96, 1.001), busiestClient(1)},
+			bounds:   []bound{admitted(within(.96, 1.001)), busiestClient(atMost(1))},
 		},
 		{
 			name:     "burst of 1",
 			loads:    []load{{limit: limit{keyBy: "global", rate: 50, burst: 1}, rate: 150, clients: 1}},
 			duration: 5 * second,
-			bounds:   []bound{admitted(1, -inf, 1.001), admittedOfExact(.95, 1.01)},
+			bounds:   []bound{admitted(atMost(1.001)), admittedOfExact(within(.95, 1.01))},
 		},
 		{
 			name:     "cost near the burst",
 			loads:    overload(limit{keyBy: "global", rate: rate, burst: 10, cost: 9}),
 			duration: 4 * second,
-			bounds:   []bound{admitted(1, -inf, 1.001), admittedOfExact(.95, 1.01)},
+			bounds:   []bound{admitted(atMost(1.001)), admittedOfExact(within(.95, 1.01))},
 		},
 		{
 			// This is the heaviest load. So a node is most likely to miss the Redis timeout and to
@@ -183,7 +200,12 @@ func healthyRedis() []scenario {
 				rate:    2000,
 				clients: 100,
 			}),
-			bounds: []bound{admitted(1, .985, 1.001), scriptsPerSecond(85 + size*100), serverErrors(), switchesToLocal()},
+			bounds: []bound{
+				admitted(within(.985, 1.001)),
+				scriptsPerSecond(atMost(85 + size*100)), // 85 for the leases, and 1 for each node and address
+				serverErrors(),
+				switchesToLocal(),
+			},
 		},
 	}
 }
@@ -192,35 +214,71 @@ func healthyRedis() []scenario {
 // for a little longer than that.
 func redisOutages() []scenario {
 	const down, up = 3 * second, 13 * second
-	outage := func(name string, loads []load, least float64, stop, start func(*benchenv.Cluster), afterwards ...bound) scenario {
-		return scenario{
-			name:     name,
-			loads:    loads,
-			duration: 20 * second,
-			events:   []event{{down, redisDown, stop}, {down, "", waitForLocalLimits}, {down, limitsLocally, nil}, {up, redisUp, start}},
-			bounds:   append([]bound{admittedBetween(redisDown, redisUp, least, 1.02), serverErrors(), slowChecks(redisDown, redisUp), excessWhenDown(.05)}, afterwards...),
+	outage := func(stop, start func(*benchenv.Cluster)) []event {
+		return []event{
+			{at: down, name: redisDown, do: stop},
+			{at: down, do: waitForLocalLimits},
+			{at: down, name: limitsLocally},
+			{at: up, name: redisUp, do: start},
+		}
+	}
+	// While Redis is down, the nodes together admit at least this share of the rate, and at most 2 % more than all.
+	duringOutage := func(least float64) []bound {
+		return []bound{
+			admittedBetween(redisDown, redisUp, within(least, 1.02)),
+			serverErrors(),
+			slowChecks(redisDown, redisUp),
+			excessWhenDown(atMost(.05)),
 		}
 	}
 	return []scenario{
-		outage("Redis killed, even", overload(sharedBucket()), .95, killRedis, startRedis, excessWhenUp(.4)),
-		// The cluster stays below the rate in this outage, so an exact bucket would be full at its end. The busy node's
-		// share is charged; how much of the other two thirds is left depends on the order in which the nodes return.
-		outage("Redis killed, skewed", skewedOverload(sharedBucket()), .80, killRedis, startRedis, excessWhenUp(.7), anyWindow(1.25)),
-		outage("Redis paused, then it works off a backlog", overload(sharedBucket()), .95, pauseRedis, resumeRedis, excessWhenUp(.4)),
+		{
+			name:     "Redis killed, even",
+			loads:    overload(sharedBucket()),
+			duration: 20 * second,
+			events:   outage(killRedis, startRedis),
+			bounds:   append(duringOutage(.95), excessWhenUp(atMost(.4))),
+		},
+		{
+			// The cluster stays below the rate in this outage, so an exact bucket would be full at its end. The busy
+			// node's share is charged; how much of the other two thirds is left depends on the order in which the nodes
+			// return.
+			name:     "Redis killed, skewed",
+			loads:    skewedOverload(sharedBucket()),
+			duration: 20 * second,
+			events:   outage(killRedis, startRedis),
+			bounds:   append(duringOutage(.80), excessWhenUp(atMost(.7)), anyWindow(atMost(1.25))),
+		},
+		{
+			name:     "Redis paused, then it works off a backlog",
+			loads:    overload(sharedBucket()),
+			duration: 20 * second,
+			events:   outage(pauseRedis, resumeRedis),
+			bounds:   append(duringOutage(.95), excessWhenUp(atMost(.4))),
+		},
 		{
 			name:     "start during an outage",
 			loads:    overload(sharedBucket()),
 			duration: 6 * second,
 			noRedis:  true,
-			bounds:   []bound{admitted(1, .95, 1.02), serverErrors()},
+			bounds:   []bound{admitted(within(.95, 1.02)), serverErrors()},
 		},
 		{
 			name:     "rolling restart during an outage",
 			loads:    overload(sharedBucket()),
 			duration: 11500 * time.Millisecond,
-			events:   []event{{2 * second, redisDown, killRedis}, {3 * second, "", restartNode(0)}, {5 * second, "", restartNode(1)}, {7 * second, "", restartNode(2)}, {11 * second, redisUp, nil}},
-			// Each restarted node begins with its share of the burst.
-			bounds: []bound{admitted(2, -inf, 1.02), admittedBetween(redisDown, redisUp, .80, 1.13), serverErrors()},
+			events: []event{
+				{at: 2 * second, name: redisDown, do: killRedis},
+				{at: 3 * second, do: restartNode(0)},
+				{at: 5 * second, do: restartNode(1)},
+				{at: 7 * second, do: restartNode(2)},
+				{at: 11 * second, name: redisUp}, // only ends the measured time; Redis stays down
+			},
+			bounds: []bound{
+				admittedWithBursts(2, atMost(1.02)), // each restarted node begins with its share of the burst
+				admittedBetween(redisDown, redisUp, within(.80, 1.13)),
+				serverErrors(),
+			},
 		},
 	}
 }
@@ -233,8 +291,12 @@ func slowRedis() []scenario {
 			loads:      overload(sharedBucket()),
 			duration:   5 * second,
 			relayRedis: true,
-			events:     []event{{second, faultBegins, do}},
-			bounds:     append([]bound{admitted(1, .80, 1.1), serverErrors(), slowChecks(faultBegins, end)}, more...),
+			events:     []event{{at: second, name: faultBegins, do: do}},
+			bounds: append([]bound{
+				admitted(within(.80, 1.1)),
+				serverErrors(),
+				slowChecks(faultBegins, end),
+			}, more...),
 		}
 	}
 	return []scenario{
@@ -258,15 +320,15 @@ func lostState() []scenario {
 			name:     name,
 			loads:    overload(sharedBucket()),
 			duration: 6 * second,
-			events:   []event{{2 * second, faultBegins, do}},
+			events:   []event{{at: 2 * second, name: faultBegins, do: do}},
 			bounds:   append(bounds, serverErrors()),
 		}
 	}
 	return []scenario{
-		faulty("FLUSHALL under load", flushRedis, admitted(1, .95, 1.05)),
+		faulty("FLUSHALL under load", flushRedis, admitted(within(.95, 1.05))),
 		// Redis knows the age of keys in seconds only, so it may evict a bucket that is in use.
-		faulty("eviction (allkeys-lru)", fillRedis, admitted(1, .95, 1.05), evictedKeys()),
-		faulty("out of memory (noeviction)", func(c *benchenv.Cluster) { c.Redis.Configure("maxmemory-policy", "noeviction", "maxmemory", "1") }, admitted(1, .95, 1.02)),
+		faulty("eviction (allkeys-lru)", fillRedis, admitted(within(.95, 1.05)), evictedKeys()),
+		faulty("out of memory (noeviction)", denyRedisMemory, admitted(within(.95, 1.02))),
 	}
 }
 
@@ -278,52 +340,70 @@ func partitions() []scenario {
 			loads:      overload(sharedBucket()),
 			duration:   9 * second,
 			relayRedis: true,
-			events:     []event{{2 * second, faultBegins, do}},
-			bounds:     []bound{admittedBetween(faultBegins, end, .95, most), serverErrors()},
+			events:     []event{{at: 2 * second, name: faultBegins, do: do}},
+			bounds:     []bound{admittedBetween(faultBegins, end, within(.95, most)), serverErrors()},
 		}
 	}
 	fromRedis := func(c *benchenv.Cluster) { c.RedisRelays[size-1].SetFault(harness.Hang, 1) }
 	fromPeers := func(c *benchenv.Cluster) { c.Gossip.Isolate(size - 1) }
+	fromBoth := func(c *benchenv.Cluster) {
+		fromPeers(c)
+		fromRedis(c)
+	}
 	return []scenario{
 		isolated("one node cut off from Redis", fromRedis, 1.02),
 		isolated("one node cut off from its peers", fromPeers, 1.02),
 		// The others cannot know that this node admits its share too.
-		isolated("one node cut off from both", func(c *benchenv.Cluster) { fromPeers(c); fromRedis(c) }, 1+1./size+.02),
+		isolated("one node cut off from both", fromBoth, 1+1./size+.02),
 	}
 }
 
 // otherDesigns are measured for comparison, without bounds.
 func otherDesigns() []scenario {
-	measured := func(name string, d design, duration time.Duration, events []event, bounds ...bound) scenario {
-		for i := range bounds {
-			bounds[i] = shown(bounds[i])
-		}
+	shownErrors := serverErrors()
+	shownErrors.want = unbounded
+
+	healthy := func(name string, design design) scenario {
 		return scenario{
 			name:     "other design: " + name,
+			design:   design,
 			loads:    overload(sharedBucket()),
-			duration: duration,
-			design:   d,
-			events:   events,
-			bounds:   bounds,
+			duration: 4 * second,
+			events:   afterBurst(),
+			bounds:   []bound{admitted(unbounded), scriptsPerSecond(unbounded), shownErrors, slowestResponse()},
 		}
 	}
-	healthy := func(name string, d design) scenario {
-		return measured(name, d, 4*second, afterBurst(), admitted(1, 0, 0), scriptsPerSecond(0), serverErrors(), slowestResponse())
+	outage := func(name string, design design, events []event) scenario {
+		return scenario{
+			name:     "other design: " + name,
+			design:   design,
+			loads:    overload(sharedBucket()),
+			duration: 8 * second,
+			events:   events,
+			bounds: []bound{
+				admittedBetween(redisDown, redisUp, unbounded),
+				shownErrors,
+				slowestResponse(),
+				excessWhenDown(unbounded),
+				excessWhenUp(unbounded),
+			},
+		}
 	}
-	outage := func(name string, d design, stop, start func(*benchenv.Cluster)) scenario {
-		return measured(name, d, 8*second, []event{{2 * second, redisDown, stop}, {2 * second, limitsLocally, nil}, {6 * second, redisUp, start}},
-			admittedBetween(redisDown, redisUp, 0, 0), serverErrors(), slowestResponse(), excessWhenDown(0), excessWhenUp(0))
+	downForFourSeconds := func(stop, start func(*benchenv.Cluster)) []event {
+		return []event{
+			{at: 2 * second, name: redisDown, do: stop},
+			{at: 2 * second, name: limitsLocally},
+			{at: 6 * second, name: redisUp, do: start},
+		}
 	}
 	return []scenario{
 		healthy("three redis_rate calls in a row", threeCalls),
 		healthy("redis_rate pipelined", pipelined),
-		outage("three redis_rate calls, Redis paused", threeCalls, pauseRedis, resumeRedis),
-		outage("fail open, Redis killed", failOpen, killRedis, startRedis),
-		outage("R/N each without Redis, Redis killed", fixedShare, killRedis, startRedis),
+		outage("three redis_rate calls, Redis paused", threeCalls, downForFourSeconds(pauseRedis, resumeRedis)),
+		outage("fail open, Redis killed", failOpen, downForFourSeconds(killRedis, startRedis)),
+		outage("R/N each without Redis, Redis killed", fixedShare, downForFourSeconds(killRedis, startRedis)),
 	}
 }
-
-var inf = math.Inf(1)
 
 func flushRedis(c *benchenv.Cluster)  { c.FlushRedis() }
 func killRedis(c *benchenv.Cluster)   { c.Redis.Stop() }
@@ -340,6 +420,11 @@ func restartNode(i int) func(*benchenv.Cluster) {
 // redisFault affects this ratio of the replies to every node.
 func redisFault(fault harness.Fault, ratio float64) func(*benchenv.Cluster) {
 	return func(c *benchenv.Cluster) { c.SetRedisFault(fault, ratio) }
+}
+
+// denyRedisMemory makes Redis refuse every write.
+func denyRedisMemory(c *benchenv.Cluster) {
+	c.Redis.Configure("maxmemory-policy", "noeviction", "maxmemory", "1")
 }
 
 // fillRedis writes 16 MB into a Redis that may use 8, so that it evicts keys.

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/system/bench/results"
 )
 
@@ -33,11 +32,19 @@ func (r *run) rows() []row {
 	var rows []row
 	for _, b := range r.scenario.bounds {
 		value, observed := b.measure(r)
-		verdict := r.verdict(b, value)
+		verdict := r.verdict(b.want, value)
 		if verdict == invalid {
 			observed = strings.TrimSpace(observed + " " + r.problem())
 		}
-		rows = append(rows, row{r.scenario.name, r.scenario.String(), r.scenario.duration.String(), b.metric, b.String(), observed, verdict})
+		rows = append(rows, row{
+			scenario: r.scenario.name,
+			load:     r.scenario.String(),
+			duration: r.scenario.duration.String(),
+			metric:   b.metric,
+			bounds:   b.want.String(),
+			observed: observed,
+			verdict:  verdict,
+		})
 	}
 	return rows
 }
@@ -64,13 +71,14 @@ func (r *run) report(tb testing.TB) {
 	record("sent", float64(r.scenario.loads[0].rate))
 }
 
-func (r *run) verdict(b bound, value float64) string {
+// verdict judges the value of a metric. A miss on a busy machine is invalid, because it says nothing about the gateway.
+func (r *run) verdict(want interval, value float64) string {
 	switch {
-	case math.IsInf(b.least, -1) && math.IsInf(b.most, 1):
+	case want == unbounded:
 		return noBound
 	case math.IsNaN(value) || r.problem() != "":
 		return invalid
-	case value >= b.least && value <= b.most:
+	case want.contains(value):
 		return holds
 	case r.lateTimers > maxLateTimers:
 		return invalid
@@ -79,18 +87,19 @@ func (r *run) verdict(b bound, value float64) string {
 	}
 }
 
-func (b bound) String() string {
+// String returns the column "bounds" of the table.
+func (i interval) String() string {
 	switch {
-	case math.IsInf(b.least, -1) && math.IsInf(b.most, 1):
+	case i == unbounded:
 		return ""
-	case math.IsInf(b.most, 1):
-		return fmt.Sprintf("≥ %g", b.least)
-	case math.IsInf(b.least, -1):
-		return fmt.Sprintf("≤ %g", b.most)
-	case b.least == b.most:
-		return fmt.Sprint(b.least)
+	case math.IsInf(i.most, 1):
+		return fmt.Sprintf("≥ %g", i.least)
+	case math.IsInf(i.least, -1):
+		return fmt.Sprintf("≤ %g", i.most)
+	case i.least == i.most:
+		return fmt.Sprint(i.least)
 	default:
-		return fmt.Sprintf("%.4g … %.4g", b.least, b.most)
+		return fmt.Sprintf("%.4g … %.4g", i.least, i.most)
 	}
 }
 
@@ -145,137 +154,230 @@ func (t *table) String() string {
 	return report.String()
 }
 
-// fiveSeconds is a run of 5 s in which these requests were admitted, of 1,000 sent per second.
-func fiveSeconds(admitted []time.Duration, bounds ...bound) *run {
+// fiveSeconds returns a made-up run with these bounds, for a limit with a rate and a burst of 1,000. It has sent 5,001
+// requests, one each millisecond, and all got a 200. The test adds what was observed at the upstream and on the nodes.
+func fiveSeconds(bounds ...bound) *run {
 	r := &run{
 		scenario: scenario{name: "a scenario", loads: overload(sharedBucket()), duration: 5 * second, bounds: bounds},
 		start:    time.Now(),
 		results:  make([]harness.Results, 1),
-		admitted: admitted,
 	}
-	for _, at := range every(0, time.Millisecond, 5001) {
+	for _, at := range (series{count: 5001, gap: time.Millisecond}).times() {
 		r.results[0] = append(r.results[0], harness.Result{Sent: r.start.Add(at), Status: 200})
 	}
 	return r
 }
 
-func TestVerdicts(t *testing.T) {
-	f := func(want string, r *run) {
-		t.Helper()
-		t.Run(testutil.CaseName(len(r.admitted), want), func(t *testing.T) {
-			if got := r.rows()[0]; got.verdict != want || got.failed() != (want == missed || want == invalid) {
-				t.Errorf("got %v, want %s", got, want)
-			}
-		})
+// checkVerdict checks the verdict on the first bound of a run, and that only a missed or invalid one fails the run.
+func checkVerdict(t *testing.T, r *run, want string) {
+	t.Helper()
+	got := r.rows()[0]
+	if got.verdict != want {
+		t.Errorf("got %v, want %s", got, want)
 	}
-	admissions := func(n int) []time.Duration { return every(0, time.Millisecond/2, n) }
-	f(holds, fiveSeconds(admissions(6000), admitted(1, .985, 1.001)))
-	f(missed, fiveSeconds(admissions(6007), admitted(1, .985, 1.001)))
-	f(missed, fiveSeconds(admissions(5909), admitted(1, .985, 1.001)))
-	f(noBound, fiveSeconds(admissions(9000), shown(admitted(1, 0, 0))))
-	f(invalid, fiveSeconds(nil, bound{metric: "x", measure: func(*run) (float64, string) { return math.NaN(), "" }}))
-
-	answered := func(times []time.Duration, took time.Duration) *run {
-		r := fiveSeconds(times, anyWindow(1))
-		r.results[0] = nil
-		for _, at := range times {
-			r.results[0] = append(r.results[0], harness.Result{Sent: r.start.Add(at - took), Took: took, Status: 200})
-		}
-		return r
+	if wantFailed := want == missed || want == invalid; got.failed() != wantFailed {
+		t.Errorf("%v: failed is %t, want %t", got, got.failed(), wantFailed)
 	}
-	f(holds, answered(every(0, 0, 1000), 0))
-	f(missed, answered(every(0, 0, 1001), 0))
-	f(missed, answered(append(every(0, time.Millisecond, 3000), every(4*time.Second, 0, 1002)...), 0))
-	f(holds, answered(every(second, 0, 1010), 10*time.Millisecond))
-	f(missed, answered(every(second, 0, 1011), 10*time.Millisecond))
-
-	busy := fiveSeconds(admissions(6007), admitted(1, .985, 1.001))
-	busy.lateTimers = .02
-	f(invalid, busy)
-	busy.admitted = admissions(6000)
-	f(holds, busy)
-
-	failed := fiveSeconds(nil, serverErrors())
-	failed.results[0][7].Status = 503
-	f(missed, failed)
 }
 
+// The limit allows 6,000 requests: a burst of 1,000, and 1,000 a second for 5 s.
+func TestVerdictComparesAdmissionsWithTheirBounds(t *testing.T) {
+	nearLimit := within(.985, 1.001) // 5,910 to 6,006 requests
+	tests := []struct {
+		name       string
+		bounds     interval
+		admissions int
+		lateTimers float64 // above 0.01, the machine counts as busy
+		want       string
+	}{
+		{name: "exactly the limit", bounds: nearLimit, admissions: 6000, want: holds},
+		{name: "one too many", bounds: nearLimit, admissions: 6007, want: missed},
+		{name: "one too few", bounds: nearLimit, admissions: 5909, want: missed},
+		{name: "without bounds", bounds: unbounded, admissions: 9000, want: noBound},
+		{name: "one too many on a busy machine", bounds: nearLimit, admissions: 6007, lateTimers: .02, want: invalid},
+		{name: "the limit on a busy machine", bounds: nearLimit, admissions: 6000, lateTimers: .02, want: holds},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			run := fiveSeconds(admitted(test.bounds))
+			run.admitted = series{count: test.admissions, gap: time.Millisecond / 2}.times()
+			run.lateTimers = test.lateTimers
+
+			checkVerdict(t, run, test.want)
+		})
+	}
+}
+
+func TestMetricThatCannotBeMeasuredIsInvalid(t *testing.T) {
+	run := fiveSeconds(bound{
+		metric:  "x",
+		want:    exactly(0),
+		measure: func(*run) (float64, string) { return math.NaN(), "" },
+	})
+
+	checkVerdict(t, run, invalid)
+}
+
+func TestOneServerErrorIsAMiss(t *testing.T) {
+	run := fiveSeconds(serverErrors())
+	run.results[0][7].Status = 503
+
+	checkVerdict(t, run, missed)
+}
+
+// With a rate and a burst of 1,000, a window may have 1,000 admissions, and one more for each of its milliseconds.
+func TestNoWindowMayExceedBurstAndRate(t *testing.T) {
+	tests := []struct {
+		name     string
+		answered []time.Duration // when each request got its 200
+		took     time.Duration   // how long before that it was sent
+		want     string
+	}{
+		{
+			name:     "the burst at once",
+			answered: series{count: 1000}.times(),
+			want:     holds,
+		},
+		{
+			name:     "one more than the burst",
+			answered: series{count: 1001}.times(),
+			want:     missed,
+		},
+		{
+			name: "a pause does not enlarge the burst",
+			answered: append(
+				series{count: 3000, gap: time.Millisecond}.times(),
+				series{count: 1002, from: 4 * second}.times()...,
+			),
+			want: missed,
+		},
+		{
+			name:     "requests that take 10 ms may be 10 more",
+			answered: series{count: 1010, from: second}.times(),
+			took:     10 * time.Millisecond,
+			want:     holds,
+		},
+		{
+			name:     "requests that take 10 ms may not be 11 more",
+			answered: series{count: 1011, from: second}.times(),
+			took:     10 * time.Millisecond,
+			want:     missed,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			run := fiveSeconds(anyWindow(atMost(1)))
+			run.results[0] = nil
+			for _, at := range test.answered {
+				sent := run.start.Add(at - test.took)
+				run.results[0] = append(run.results[0], harness.Result{Sent: sent, Took: test.took, Status: 200})
+			}
+
+			checkVerdict(t, run, test.want)
+		})
+	}
+}
+
+// A run proves nothing if its load did not reach the gateways. Of its 5,001 requests, 2 % (100) may be sent late, and
+// 1 % (50) may get no valid response.
 func TestRunIsInvalidWithoutItsLoad(t *testing.T) {
-	f := func(want string, requests int, change func(*harness.Result)) {
-		t.Helper()
-		t.Run(testutil.CaseName(requests, want), func(t *testing.T) {
-			r := fiveSeconds(nil, serverErrors())
-			for i := range requests {
-				change(&r.results[0][i])
+	sendLate := func(r *harness.Result) { r.Late = time.Second }
+	loseResponse := func(r *harness.Result) { r.Status = 0 }
+	missRoute := func(r *harness.Result) { r.Status = 404 }
+	tests := []struct {
+		name     string
+		change   func(*harness.Result)
+		requests int
+		want     string
+	}{
+		{name: "a few are late", change: sendLate, requests: 100, want: holds},
+		{name: "too many are late", change: sendLate, requests: 101, want: invalid},
+		{name: "a few have no response", change: loseResponse, requests: 50, want: holds},
+		{name: "too many have no response", change: loseResponse, requests: 51, want: invalid},
+		{name: "too many get a 404", change: missRoute, requests: 51, want: invalid},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			run := fiveSeconds(serverErrors())
+			for i := range test.requests {
+				test.change(&run.results[0][i])
 			}
-			if got := r.rows()[0]; got.verdict != want {
-				t.Errorf("%d changed requests: got %v, want %s", requests, got, want)
-			}
+
+			checkVerdict(t, run, test.want)
 		})
 	}
-	late := func(r *harness.Result) { r.Late = time.Second }
-	f(holds, 100, late)
-	f(invalid, 101, late)
-	lost := func(r *harness.Result) { r.Status = 0 }
-	f(holds, 50, lost)
-	f(invalid, 51, lost)
-	f(invalid, 51, func(r *harness.Result) { r.Status = 404 })
 }
 
-func TestSlowChecksNeedTimersOnTime(t *testing.T) {
-	histogram := func(all, inTime int) harness.Samples {
-		const name = "gateway_limiter_check_duration_seconds"
-		return harness.ParseMetrics(fmt.Sprintf("%s_bucket{le=\"0.052\"} %d\n%s_count{} %d\n", name, inTime, name, all))
-	}
-	f := func(want string, late float64) {
+// Only 0.1 % of the limit checks may be slow, but the machine can be to blame: twice the share of its timers that were
+// late is subtracted. Here 5 of 1,000 checks on two nodes are slow, which is 0.5 %.
+func TestLateTimersExcuseSlowChecks(t *testing.T) {
+	fastNode := harness.ParseMetrics(`gateway_limiter_check_duration_seconds_bucket{le="0.052"} 600
+gateway_limiter_check_duration_seconds_count{} 600
+`)
+	slowNode := harness.ParseMetrics(`gateway_limiter_check_duration_seconds_bucket{le="0.052"} 395
+gateway_limiter_check_duration_seconds_count{} 400
+`)
+
+	f := func(name string, lateTimers float64, want string) {
 		t.Helper()
-		t.Run(want, func(t *testing.T) {
-			r := fiveSeconds(nil, slowChecks(begin, end))
-			r.lateTimers = late
-			r.moments = map[string]moment{
+		t.Run(name, func(t *testing.T) {
+			run := fiveSeconds(slowChecks(begin, end))
+			run.lateTimers = lateTimers
+			run.moments = map[string]moment{
 				begin: {nodes: []harness.Samples{nil, nil}},
-				end:   {nodes: []harness.Samples{histogram(600, 600), histogram(400, 395)}},
+				end:   {nodes: []harness.Samples{fastNode, slowNode}},
 			}
-			if got := r.rows()[0]; got.verdict != want {
-				t.Errorf("got %v, want %s", got, want)
-			}
+
+			checkVerdict(t, run, want)
 		})
 	}
-	f(missed, 0)
-	f(holds, .0025)
-	f(invalid, .02)
+	f("no timer is late", 0, missed)
+	f("late timers explain all slow checks", .0025, holds)
+	f("above 1 %, the machine is too busy to judge", .02, invalid)
 }
 
-// The return of Redis can only be judged if every node took part in it.
+// The return of Redis can only be judged if every node took part in it, so each node's counter of switches to Redis
+// must have grown between the return and the end of the run.
 func TestExcessWhenUpNeedsEveryNode(t *testing.T) {
-	switches := func(counts ...int) (m moment) {
-		for _, n := range counts {
-			m.nodes = append(m.nodes, harness.ParseMetrics(fmt.Sprintf(`gateway_limiter_mode_switches_total{to="redis"} %d`, n)))
+	momentWith := func(switches []int) (m moment) {
+		for _, count := range switches {
+			page := fmt.Sprintf(`gateway_limiter_mode_switches_total{to="redis"} %d`, count)
+			m.nodes = append(m.nodes, harness.ParseMetrics(page))
 		}
 		return m
 	}
-	f := func(want string, up, last moment) {
-		t.Helper()
-		t.Run(testutil.CaseName(len(up.nodes), "nodes", want), func(t *testing.T) {
-			r := fiveSeconds(nil, excessWhenUp(.4))
-			r.moments = map[string]moment{redisUp: up, end: last}
-			if got := r.rows()[0]; got.verdict != want {
-				t.Errorf("got %v, want %s", got, want)
-			}
+	tests := []struct {
+		name            string
+		atReturn, atEnd []int // the counter of each node
+		want            string
+	}{
+		{name: "every node returns", atReturn: []int{0, 1, 0}, atEnd: []int{1, 2, 3}, want: holds},
+		{name: "the second node does not", atReturn: []int{0, 1, 0}, atEnd: []int{3, 1, 1}, want: invalid},
+		{name: "another design has no nodes", want: holds},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			run := fiveSeconds(excessWhenUp(atMost(.4)))
+			run.moments = map[string]moment{redisUp: momentWith(test.atReturn), end: momentWith(test.atEnd)}
+
+			checkVerdict(t, run, test.want)
 		})
 	}
-	f(holds, switches(0, 1, 0), switches(1, 2, 3))
-	f(invalid, switches(0, 1, 0), switches(3, 1, 1))
-	f(holds, moment{}, moment{}) // another design
 }
 
-func TestTable(t *testing.T) {
-	r := fiveSeconds(every(0, time.Millisecond/2, 6000), admitted(1, .985, 1.001), serverErrors())
-	text := (&table{conditions: "`make bench-accuracy`\n", rows: r.rows()}).String()
+func TestTableHasConditionsSummaryAndARowForEachMetric(t *testing.T) {
+	run := fiveSeconds(admitted(within(.985, 1.001)), serverErrors())
+	// Exactly what the limit allows: a burst of 1,000, and 1,000 a second for 5 s.
+	run.admitted = series{count: 6000, gap: time.Millisecond / 2}.times()
+	report := table{conditions: "`make bench-accuracy`\n", rows: run.rows()}
+
+	text := report.String()
+
 	for _, want := range []string{
-		"`make bench-accuracy`", "2 checks hold, 0 missed, 0 invalid.",
+		"`make bench-accuracy`",
+		"2 checks hold, 0 missed, 0 invalid.",
 		"| a scenario | R=1000 B=1000, 3000/s even | 5s | admitted / (B + R·T) | 0.985 … 1.001 | 1.0000 | holds |",
-		"|  |  |  | 5xx | 0 | 0 | holds |",
+		"|  |  |  | 5xx | 0 | 0 | holds |", // only the first row describes the scenario
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the table lacks %q:\n%s", want, text)
