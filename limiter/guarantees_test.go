@@ -374,10 +374,11 @@ func TestClusterAdmitsLimitWithQueue(t *testing.T) {
 	})
 }
 
-// If some replies of Redis are slow or break off, limits are less exact, but no check takes longer than the timeout.
+// If some replies of Redis are late or break off, limits are less exact, but no check takes longer than the timeout.
 func TestClusterAdmitsLimitWithUnreliableRedis(t *testing.T) {
 	t.Parallel()
-	delay := delayBy(20 * time.Millisecond)
+	slow := delayBy(20 * time.Millisecond) // within the timeout
+	late := delayBy(2 * timeout())
 	breakOff := func(reply []byte) (transmitted []byte, open bool) { return reply[:len(reply)/2], false }
 
 	tests := []struct {
@@ -385,9 +386,10 @@ func TestClusterAdmitsLimitWithUnreliableRedis(t *testing.T) {
 		probability float64
 		fault       fakeredis.Fault
 	}{
-		{"5 percent late", .05, delay},
-		{"20 percent late", .2, delay},
-		{"45 percent late", .45, delay},
+		{"45 percent slow", .45, slow},
+		{"5 percent late", .05, late},
+		{"20 percent late", .2, late},
+		{"45 percent late", .45, late},
 		{"half of the replies break off", .5, breakOff},
 	}
 	for _, test := range tests {
@@ -417,15 +419,15 @@ func TestClusterAdmitsLimitWithUnreliableRedis(t *testing.T) {
 	}
 }
 
-// If a node misses a reply, Redis counts leased tokens that no node has. They must not add up until the bucket seems to
-// be empty.
+// If a reply misses the timeout, Redis may count leased tokens that no node has. They must not add up until the bucket
+// seems to be empty.
 func TestClusterAdmitsLimitAfterManyLostReplies(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		cluster := startCluster(t, size)
 		var replies atomic.Int64
 		cluster.setFaults(faults{replies: func(reply []byte) ([]byte, bool) {
 			if replies.Add(1)%15 == 0 {
-				time.Sleep(20 * time.Millisecond)
+				time.Sleep(2 * timeout())
 			}
 			return reply, true
 		}})
