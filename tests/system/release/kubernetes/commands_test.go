@@ -16,11 +16,12 @@ import (
 // contain, and the Secret that they create passes the checks of the gateway.
 func TestDocumentedCommandsMatchManifests(t *testing.T) {
 	t.Parallel()
+
 	const token = "a-token-for-the-admin-port"
-	o := build(t)
-	_, c := o.pod(t)
-	admin := port(o.config(t).Admin.Port)
-	local := filepath.Base(c.Image) // without the registry
+	chart := renderGatewayOnly(t)
+	_, container := chart.pod(t)
+	admin := port(chart.config(t).Admin.Port)
+	local := filepath.Base(container.Image) // without the registry
 	allowed := regexp.MustCompile(`^(` + strings.Join([]string{
 		`docker build .* --target gateway -t ` + local + ` .*`,
 		`docker build .* --target echo .*`,
@@ -37,35 +38,36 @@ func TestDocumentedCommandsMatchManifests(t *testing.T) {
 		`kubectl -n gateway port-forward deployment/gateway ` + admin,
 		`curl .*-H Authorization: Bearer ` + token + ` http://127.0.0.1:` + admin + `/cluster`,
 	}, "|") + `)$`)
+
 	commands := runDocumentedCommands(t, token)
+
 	for _, command := range strings.Split(commands, "\n") {
 		if !allowed.MatchString(command) {
 			t.Errorf("%q does not match the manifests", command)
 		}
 	}
+
+	// The gateway gets the values that `kubectl create secret` was called with.
 	secrets := map[string]string{}
 	for _, match := range regexp.MustCompile(`--from-literal=(\w+)=(\S+)`).FindAllStringSubmatch(commands, -1) {
 		secrets[match[1]] = match[2]
 	}
-	if out, err := gateway(t, o, secrets, "check", write(t, o.text(t))).CombinedOutput(); err != nil {
-		t.Errorf("the gateway rejects the documented Secret: %v\n%s", err, out)
-	}
+	chart.checkConfig(t, secrets)
 }
 
 // runDocumentedCommands runs the blocks of commands in docs/operate/kubernetes.md, and each kubectl command in its
-// text. It returns the calls of kubectl, docker and curl, one in each line.
+// text. It returns the calls of kubectl, docker and curl, one in each line. The fake kubectl has the given admin token.
 func runDocumentedCommands(t *testing.T, token string) string {
 	t.Helper()
-	page, err := os.ReadFile(harness.Path("docs/operate/kubernetes.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
+
+	blockOrKubectl := regexp.MustCompile("(?ms)^ *```([^\n]*)\n(.*?)^ *```$|`(kubectl [^`]+)`")
 	script := ""
-	for _, match := range regexp.MustCompile("(?ms)^ *```([^\n]*)\n(.*?)^ *```$|`(kubectl [^`]+)`").FindAllStringSubmatch(string(page), -1) {
+	for _, match := range blockOrKubectl.FindAllStringSubmatch(read(t, "docs/operate/kubernetes.md"), -1) {
 		if match[1] == "" { // no language
 			script += match[2] + match[3] + "\n"
 		}
 	}
+
 	programs, err := filepath.Abs("testdata") // stand in for kubectl, docker and curl
 	if err != nil {
 		t.Fatal(err)
@@ -73,10 +75,15 @@ func runDocumentedCommands(t *testing.T, token string) string {
 	log := filepath.Join(t.TempDir(), "log")
 	cmd := exec.CommandContext(t.Context(), "sh", "-e", "-c", script+"wait")
 	cmd.Dir = harness.Path(".")
-	cmd.Env = append(os.Environ(), "PATH="+programs+":"+os.Getenv("PATH"), "LOG="+log, "TOKEN="+base64.StdEncoding.EncodeToString([]byte(token)))
+	cmd.Env = append(os.Environ(),
+		"PATH="+programs+":"+os.Getenv("PATH"),
+		"LOG="+log,
+		"TOKEN="+base64.StdEncoding.EncodeToString([]byte(token)),
+	)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
+
 	commands, err := os.ReadFile(log)
 	if err != nil {
 		t.Fatal(err)

@@ -43,16 +43,18 @@ type settings struct {
 	}
 }
 
+// config returns the gateway's settings from the ConfigMap.
 func (o *objects) config(t *testing.T) settings {
 	t.Helper()
 	var s settings
-	if err := yaml.Unmarshal([]byte(o.text(t)), &s); err != nil {
+	if err := yaml.Unmarshal([]byte(o.configText(t)), &s); err != nil {
 		t.Fatal(err)
 	}
 	return s
 }
 
-func (o *objects) text(t *testing.T) string {
+// configText returns config.yaml from the ConfigMap.
+func (o *objects) configText(t *testing.T) string {
 	t.Helper()
 	c := o.configs["gateway"]
 	if c == nil || c.Data["config.yaml"] == "" {
@@ -83,26 +85,29 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// strong returns a secret of each kind, like the ones that docs/operate/kubernetes.md generates.
-func strong() map[string]string {
+// strongSecrets returns a secret of each kind, like the ones that docs/operate/kubernetes.md generates.
+func strongSecrets() map[string]string {
 	s := base64.StdEncoding.EncodeToString([]byte("0123456789abcdef0123456789abcdef"))
 	return map[string]string{"JWT_SECRET": s, "ADMIN_TOKEN": s, "CLUSTER_SECRET_KEY": s}
 }
 
-// gateway returns a gateway command with the container's environment. The variables add secrets or replace values.
-func gateway(t *testing.T, o *objects, variables map[string]string, args ...string) *exec.Cmd {
+// gatewayCommand returns a command that runs the gateway with the container's environment. The variables add secrets or
+// replace values.
+func gatewayCommand(t *testing.T, chart *objects, variables map[string]string, args ...string) *exec.Cmd {
 	t.Helper()
 	path, err := program()
 	if err != nil {
 		t.Fatalf("cannot build the gateway: %v", err)
 	}
-	_, c := o.pod(t)
-	if len(c.EnvFrom) == 0 || c.EnvFrom[0].SecretRef == nil || c.EnvFrom[0].SecretRef.Name != "gateway" {
-		t.Fatalf("the container takes its environment from %+v, want Secret gateway", c.EnvFrom)
+	_, container := chart.pod(t)
+	sources := container.EnvFrom
+	if len(sources) == 0 || sources[0].SecretRef == nil || sources[0].SecretRef.Name != "gateway" {
+		t.Fatalf("the container takes its environment from %+v, want Secret gateway", sources)
 	}
+
 	cmd := exec.CommandContext(t.Context(), path, args...)
 	cmd.Env = []string{}
-	for name, value := range environment(c) {
+	for name, value := range environment(container) {
 		cmd.Env = append(cmd.Env, name+"="+value)
 	}
 	for name, value := range variables {
@@ -111,7 +116,8 @@ func gateway(t *testing.T, o *objects, variables map[string]string, args ...stri
 	return cmd
 }
 
-func write(t *testing.T, text string) string {
+// writeConfig writes a configuration to a temporary file, and returns its path.
+func writeConfig(t *testing.T, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "config.yaml")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -120,44 +126,60 @@ func write(t *testing.T, text string) string {
 	return path
 }
 
-// A gateway with the configuration of the ConfigMap responds to the probes, and to Prometheus only with
-// a token.
+// A gateway with the configuration of the ConfigMap responds to the probes, and to Prometheus only with a token.
 func TestGatewayRespondsToProbes(t *testing.T) {
 	t.Parallel()
+
+	const monitoredNodeWithoutPeers = `
+redis: {enabled: false}
+podMonitor: {enabled: true}
+config:
+  cluster: {join: []}
+`
+	listenerKeys := regexp.MustCompile(`(?m)^  (host|port|bind): .*`)
+	toFreeLocalPorts := strings.NewReplacer("0.0.0.0", "127.0.0.1", "8080", "0", "9901", "0", "7946", "0")
+
 	for name, values := range map[string]string{"plain": "", "TLS": tlsValues(t)} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := render(t, values, `{redis: {enabled: false}, podMonitor: {enabled: true}, config: {cluster: {join: []}}}`)
-			secrets := o.secret()
-			secrets["POD_IP"] = "127.0.0.1"
-			local := strings.NewReplacer("0.0.0.0", "127.0.0.1", "8080", "0", "9901", "0", "7946", "0")
-			text := regexp.MustCompile(`(?m)^  (host|port|bind): .*`).ReplaceAllStringFunc(o.text(t), local.Replace)
-			data, admin := start(t, gateway(t, o, secrets, "-config", write(t, text)))
-			expect := func(url, token string, want int) {
+
+			chart := render(t, values, monitoredNodeWithoutPeers)
+			_, container := chart.pod(t)
+			variables := chart.secret()
+			variables["POD_IP"] = "127.0.0.1"
+			config := listenerKeys.ReplaceAllStringFunc(chart.configText(t), toFreeLocalPorts.Replace)
+
+			dataAddr, adminAddr := start(t, gatewayCommand(t, chart, variables, "-config", writeConfig(t, config)))
+
+			expectStatus := func(url, token string, want int) {
 				t.Helper()
 				if status, body := get(t, url, token); status != want {
 					t.Errorf("%s: got status %d, want %d\n%s", url, status, want, body)
 				}
 			}
-			_, c := o.pod(t)
+			const noToken = ""
+
 			for probe, path := range map[*corev1.Probe]string{
-				c.StartupProbe:   "/health",
-				c.LivenessProbe:  "/health",
-				c.ReadinessProbe: "/ready",
+				container.StartupProbe:   "/health",
+				container.LivenessProbe:  "/health",
+				container.ReadinessProbe: "/ready",
 			} {
 				if probe.HTTPGet.Path != path || probe.HTTPGet.Port.StrVal != "http" {
 					t.Errorf("got the probe %+v, want %s on the port http", probe.HTTPGet, path)
 				}
-				expect(string(probe.HTTPGet.Scheme)+"://"+data+path, "", 200)
+				expectStatus(string(probe.HTTPGet.Scheme)+"://"+dataAddr+path, noToken, 200)
 			}
-			data = string(c.ReadinessProbe.HTTPGet.Scheme) + "://" + data
-			admin = "http://" + admin
-			expect(data+"/api/status", "", 200)
-			expect(data+"/metrics", "", 404)
-			expect(data+"/docs", "", 404)
-			expect(admin+"/metrics", "", 401)
-			expect(admin+"/metrics", secrets["METRICS_TOKEN"], 200)
-			expect(admin+"/cluster", secrets["ADMIN_TOKEN"], 200)
+
+			// The public port serves the chart's default route, but nothing about the gateway itself.
+			data := string(container.ReadinessProbe.HTTPGet.Scheme) + "://" + dataAddr
+			expectStatus(data+"/api/status", noToken, 200)
+			expectStatus(data+"/metrics", noToken, 404)
+			expectStatus(data+"/docs", noToken, 404)
+
+			admin := "http://" + adminAddr
+			expectStatus(admin+"/metrics", noToken, 401)
+			expectStatus(admin+"/metrics", variables["METRICS_TOKEN"], 200)
+			expectStatus(admin+"/cluster", variables["ADMIN_TOKEN"], 200)
 		})
 	}
 }
@@ -191,6 +213,7 @@ func start(t *testing.T, cmd *exec.Cmd) (data, admin string) {
 	return "", ""
 }
 
+// get returns the status and the body of a response. An empty token sends no Authorization header.
 func get(t *testing.T, url, token string) (int, string) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)
@@ -201,7 +224,10 @@ func get(t *testing.T, url, token string) (int, string) {
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
 	// Like the kubelet, this client does not verify certificates.
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+	client := http.Client{Transport: &http.Transport{
+		DisableKeepAlives: true,
+		TLSClientConfig:   &tls.Config{InsecureSkipVerify: true},
+	}}
 	resp, err := client.Do(req)
 	if err != nil {
 		t.Fatal(err)

@@ -28,6 +28,7 @@ func renderChartAt(path string, values map[string]any) (*objects, error) {
 	return renderRelease(path, values, chartutil.ReleaseOptions{Name: "gateway", Namespace: "gateway", IsInstall: true})
 }
 
+// renderRelease is like renderChartAt, and lets the caller choose between an installation and an upgrade.
 func renderRelease(path string, values map[string]any, release chartutil.ReleaseOptions) (*objects, error) {
 	chart, err := loader.Load(path)
 	if err != nil {
@@ -41,7 +42,8 @@ func renderRelease(path string, values map[string]any, release chartutil.Release
 	if err != nil {
 		return nil, err
 	}
-	var o objects
+
+	var rendered objects
 	for file, text := range files {
 		if strings.HasSuffix(file, ".txt") {
 			continue
@@ -54,160 +56,200 @@ func renderRelease(path string, values map[string]any, release chartutil.Release
 			if err := yaml.Unmarshal([]byte(manifest), &head); err != nil {
 				return nil, fmt.Errorf("%s: %w", file, err)
 			}
-			if err := o.add(head.APIVersion+" "+head.Kind, head.Metadata.Name, []byte(manifest)); err != nil {
+			if err := rendered.add(head.APIVersion+" "+head.Kind, head.Metadata.Name, []byte(manifest)); err != nil {
 				return nil, fmt.Errorf("%s: %w", file, err)
 			}
 		}
 	}
-	return &o, nil
+	return &rendered, nil
 }
 
-// The same as `helm lint --strict deploy/helm`.
-func TestChartLint(t *testing.T) {
+// This is `helm lint --strict deploy/helm`.
+func TestChartHasNoLintWarnings(t *testing.T) {
 	t.Parallel()
-	for _, m := range lint.All(harness.Path("deploy/helm"), nil, "gateway", true).Messages {
-		if m.Severity >= support.WarningSev {
-			t.Error(m)
+
+	const namespace, strict = "gateway", true
+	linter := lint.All(harness.Path("deploy/helm"), nil, namespace, strict)
+
+	for _, message := range linter.Messages {
+		if message.Severity >= support.WarningSev {
+			t.Error(message)
 		}
 	}
 }
 
-func TestChartValues(t *testing.T) {
+func TestValuesReplaceImageRedisSecretAndReplicas(t *testing.T) {
 	t.Parallel()
-	o, err := renderChart(map[string]any{
-		"replicas":       5,
-		"existingSecret": "mine",
-		"redis":          map[string]any{"enabled": false, "address": "redis.example:6380"},
-		"image":          map[string]any{"repository": "registry.example/gateway", "tag": "2.0.0"},
-	})
-	if err != nil {
-		t.Fatal(err)
+
+	chart := render(t, `
+replicas: 5
+existingSecret: mine
+redis: {enabled: false, address: "redis.example:6380"}
+image: {repository: registry.example/gateway, tag: "2.0.0"}
+`)
+
+	_, container := chart.pod(t)
+	expectYAML(t, "the image", container.Image, "registry.example/gateway:2.0.0")
+
+	expectYAML(t, "REDIS_ADDR", environment(container)["REDIS_ADDR"], "redis.example:6380")
+	if got := len(chart.deployments); got != 1 {
+		t.Errorf("got %d Deployments, want one for the gateway and none for Redis", got)
 	}
-	_, c := o.pod(t)
-	if got := c.Image; got != "registry.example/gateway:2.0.0" {
-		t.Errorf("got the image %s", got)
+
+	expectYAML(t, "the Secret of the container", container.EnvFrom[0].SecretRef.Name, "mine")
+	if got := len(chart.secrets); got != 0 {
+		t.Errorf("got %d Secrets from the chart, want none", got)
 	}
-	if got := environment(c)["REDIS_ADDR"]; got != "redis.example:6380" || len(o.deployments) != 1 {
-		t.Errorf("got the Redis %s and %d Deployments, want one without a Redis", got, len(o.deployments))
+
+	expectYAML(t, "replicas", chart.deployments["gateway"].Spec.Replicas, "5")
+	expectYAML(t, "redis.min_nodes", chart.config(t).Redis.MinNodes, "5")
+}
+
+func TestAutoscalerReplacesReplicas(t *testing.T) {
+	t.Parallel()
+
+	chart := render(t, `autoscaling: {enabled: true, minReplicas: 4}`)
+
+	if chart.autoscalers["gateway"] == nil {
+		t.Error("got no HorizontalPodAutoscaler")
 	}
-	if got := c.EnvFrom[0].SecretRef.Name; got != "mine" || len(o.secrets) != 0 {
-		t.Errorf("got the Secret %s, want mine, and none from the chart", got)
-	}
-	if got := o.config(t).Redis.MinNodes; got != 5 || *o.deployments["gateway"].Spec.Replicas != 5 {
-		t.Errorf("got min_nodes %d, want 5 as the replicas", got)
-	}
-	o, err = renderChart(map[string]any{"autoscaling": map[string]any{"enabled": true, "minReplicas": 4}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if o.autoscalers["gateway"] == nil || o.deployments["gateway"].Spec.Replicas != nil || o.config(t).Redis.MinNodes != 4 {
-		t.Error("the values of the autoscaler do not replace the replicas")
-	}
+	expectYAML(t, "replicas", chart.deployments["gateway"].Spec.Replicas, "null")
+	expectYAML(t, "redis.min_nodes", chart.config(t).Redis.MinNodes, "4")
 }
 
 // The value config can change every section, and the chart keeps its own settings in them.
 func TestChartMergesConfig(t *testing.T) {
 	t.Parallel()
-	o, err := renderChart(map[string]any{
-		"service": map[string]any{"type": "LoadBalancer", "annotations": map[string]any{"a": "b"}},
-		"volumes": []any{map[string]any{"name": "ca", "secret": map[string]any{"secretName": "redis-ca"}}},
-		"config": map[string]any{
-			"redis":  map[string]any{"username": "gateway", "tls": map[string]any{"enabled": true}},
-			"server": map[string]any{"drain_timeout_ms": 90000, "max_cache_bytes": 1.048576e+08},
-			"log":    map[string]any{"access": false}, // how Helm reads `access: off`
-		},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	secrets := strong()
+
+	// Helm reads 104857600 as the float 1.048576e+08, and off as false. The gateway must still accept the result.
+	chart := render(t, `
+service:
+  type: LoadBalancer
+  annotations: {a: b}
+volumes:
+  - name: ca
+    secret: {secretName: redis-ca}
+config:
+  redis:
+    username: gateway
+    tls: {enabled: true}
+  server:
+    drain_timeout_ms: 90000
+    max_cache_bytes: 104857600
+  log: {access: off}
+`)
+
+	secrets := strongSecrets()
 	secrets["REDIS_PASSWORD"] = secrets["ADMIN_TOKEN"]
-	o.check(t, secrets)
-	if text := o.text(t); !strings.Contains(text, "username: gateway") || !strings.Contains(text, "${REDIS_ADDR:-}") {
-		t.Errorf("got the configuration\n%s\nwant the username and the address of Redis", text)
+	chart.checkConfig(t, secrets)
+
+	config := chart.configText(t)
+	if !strings.Contains(config, "username: gateway") || !strings.Contains(config, "${REDIS_ADDR:-}") {
+		t.Errorf("got the configuration\n%s\nwant the user's username and the chart's address of Redis", config)
 	}
-	template, _ := o.pod(t)
+
+	template, _ := chart.pod(t)
 	if got := *template.Spec.TerminationGracePeriodSeconds; got != 100 {
-		t.Errorf("got terminationGracePeriodSeconds %d, want 10 more than drain_timeout_ms", got)
+		t.Errorf("got terminationGracePeriodSeconds %d, want 100: the drain timeout of 90 s, and 10 s more", got)
 	}
 	if got := template.Spec.Volumes; len(got) != 2 || got[1].Secret.SecretName != "redis-ca" {
 		t.Errorf("got the volumes %+v, want the configuration and redis-ca", got)
 	}
-	if got := o.services["gateway"]; got.Spec.ExternalTrafficPolicy != "Local" || got.Annotations["a"] != "b" {
-		t.Errorf("got the Service %+v", got)
-	}
+
+	service := chart.services["gateway"]
+	expectYAML(t, "the default traffic policy of a load balancer", service.Spec.ExternalTrafficPolicy, "Local")
+	expectYAML(t, "the annotation of the Service", service.Annotations["a"], "b")
 }
 
 // The chart creates secrets that the gateway accepts in production.
 func TestChartSecretsAreStrong(t *testing.T) {
 	t.Parallel()
-	o := build(t)
-	o.check(t, o.secret())
+
+	chart := renderGatewayOnly(t)
+
+	chart.checkConfig(t, chart.secret())
 }
 
-// The Redis of the chart can be reached by the gateway only.
+// By default, the chart brings a Redis that has a password and that only the gateway can reach.
 func TestChartHasRedis(t *testing.T) {
 	t.Parallel()
-	o, err := renderChart(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	const name = "gateway-redis"
-	if len(o.secrets["gateway"].Data["REDIS_PASSWORD"]) == 0 {
+
+	chart := render(t)
+
+	if len(chart.secrets["gateway"].Data["REDIS_PASSWORD"]) == 0 {
 		t.Error("Redis has no password")
 	}
-	redis := o.deployments[name]
-	service := o.services[name]
-	policy := o.policies[name]
+
+	const name = "gateway-redis"
+	redis := chart.deployments[name]
+	service := chart.services[name]
+	policy := chart.policies[name]
 	if redis == nil || service == nil || policy == nil {
 		t.Fatalf("a Deployment, a Service or a NetworkPolicy %s is missing", name)
 	}
-	pod := redis.Spec.Template.Labels
-	if diff := cmp.Diff(pod, service.Spec.Selector); diff != "" {
+
+	redisLabels := redis.Spec.Template.Labels
+	if diff := cmp.Diff(redisLabels, service.Spec.Selector); diff != "" {
 		t.Errorf("the Service selects other pods: %s", diff)
 	}
-	if diff := cmp.Diff(pod, policy.Spec.PodSelector.MatchLabels); diff != "" {
+	if diff := cmp.Diff(redisLabels, policy.Spec.PodSelector.MatchLabels); diff != "" {
 		t.Errorf("the NetworkPolicy selects other pods: %s", diff)
 	}
-	if diff := cmp.Diff(o.deployments["gateway"].Spec.Selector, policy.Spec.Ingress[0].From[0].PodSelector); diff != "" {
+
+	gatewayPods := chart.deployments["gateway"].Spec.Selector
+	if diff := cmp.Diff(gatewayPods, policy.Spec.Ingress[0].From[0].PodSelector); diff != "" {
 		t.Errorf("other pods than those of the gateway can reach Redis: %s", diff)
 	}
-	_, c := o.pod(t)
-	if got := environment(c)["REDIS_ADDR"]; got != name+":6379" {
-		t.Errorf("the gateway uses the Redis %s", got)
-	}
+
+	_, container := chart.pod(t)
+	expectYAML(t, "REDIS_ADDR", environment(container)["REDIS_ADDR"], "gateway-redis:6379")
 }
 
 // An update of the machines restarts the gateways and Redis, so only a volume keeps the quotas.
 func TestChartRedisKeepsItsData(t *testing.T) {
 	t.Parallel()
 	const name = "gateway-redis"
-	render := func(persistence map[string]any) (o *objects, command string) {
-		t.Helper()
-		o, err := renderChart(map[string]any{"redis": map[string]any{"persistence": persistence}})
-		if err != nil {
-			t.Fatal(err)
+
+	t.Run("by default", func(t *testing.T) {
+		chart := render(t)
+
+		pod := chart.deployments[name].Spec.Template.Spec
+		volume := pod.Volumes[0]
+		mount := pod.Containers[0].VolumeMounts[0]
+		claim := volume.PersistentVolumeClaim
+		if claim == nil || chart.claims[claim.ClaimName] == nil || mount.Name != volume.Name {
+			t.Fatalf("Redis mounts %+v of %+v, want a claim of the chart", mount, volume)
 		}
-		return o, strings.Join(o.deployments[name].Spec.Template.Spec.Containers[0].Command, " ")
-	}
-	o, command := render(map[string]any{})
-	pod := o.deployments[name].Spec.Template.Spec
-	volume := pod.Volumes[0]
-	mount := pod.Containers[0].VolumeMounts[0]
-	if volume.PersistentVolumeClaim == nil || o.claims[volume.PersistentVolumeClaim.ClaimName] == nil || mount.Name != volume.Name {
-		t.Fatalf("Redis mounts %+v of %+v, want a claim of the chart", mount, volume)
-	}
-	if !strings.Contains(command, "--dir "+mount.MountPath+" --appendonly yes") || pod.SecurityContext.FSGroup == nil {
-		t.Errorf("Redis does not or cannot write to its volume: %s", command)
-	}
-	if class := o.claims[name].Spec.StorageClassName; class != nil {
-		t.Errorf("got the storage class %q, want none, which selects the default", *class)
-	}
-	o, _ = render(map[string]any{"size": "5Gi", "storageClass": "fast"})
-	if got := o.claims[name].Spec; got.Resources.Requests.Storage().String() != "5Gi" || *got.StorageClassName != "fast" {
-		t.Errorf("got the claim %+v, want 5Gi of the class fast", got)
-	}
-	if o, command = render(map[string]any{"enabled": false}); len(o.claims) != 0 || !strings.Contains(command, "--appendonly no") {
-		t.Errorf("without persistence, got %d claims and the command %s", len(o.claims), command)
-	}
+
+		command := strings.Join(pod.Containers[0].Command, " ")
+		if want := "--dir " + mount.MountPath + " --appendonly yes"; !strings.Contains(command, want) {
+			t.Errorf("got the command %s, want one with %s", command, want)
+		}
+		if pod.SecurityContext.FSGroup == nil {
+			t.Error("got no fsGroup, so Redis cannot write to its volume")
+		}
+		if class := chart.claims[name].Spec.StorageClassName; class != nil {
+			t.Errorf("got the storage class %q, want none, which selects the default", *class)
+		}
+	})
+
+	t.Run("on a volume of the user's choice", func(t *testing.T) {
+		chart := render(t, `redis: {persistence: {size: 5Gi, storageClass: fast}}`)
+
+		claim := chart.claims[name].Spec
+		expectYAML(t, "the size", claim.Resources.Requests.Storage(), "5Gi")
+		expectYAML(t, "the storage class", claim.StorageClassName, "fast")
+	})
+
+	t.Run("unless persistence is off", func(t *testing.T) {
+		chart := render(t, `redis: {persistence: {enabled: false}}`)
+
+		if got := len(chart.claims); got != 0 {
+			t.Errorf("got %d claims, want none", got)
+		}
+		command := strings.Join(chart.deployments[name].Spec.Template.Spec.Containers[0].Command, " ")
+		if !strings.Contains(command, "--appendonly no") {
+			t.Errorf("got the command %s, want one with --appendonly no", command)
+		}
+	})
 }

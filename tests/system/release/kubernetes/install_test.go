@@ -5,50 +5,58 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"strings"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-func installGuide(t *testing.T) string {
+// read returns the text of a file. The path is relative to the root of the repository.
+func read(t *testing.T, path string) string {
 	t.Helper()
-	page, err := os.ReadFile(harness.Path("deploy/RELEASING.md"))
+	text, err := os.ReadFile(harness.Path(path))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return string(page)
+	return string(text)
 }
 
-// installLine returns the words of the Helm command in the installation guide. The fourth is the address of the chart.
-func installLine(t *testing.T) []string {
+// documentedChartURL returns the address of the chart in the Helm command of the installation guide.
+func documentedChartURL(t *testing.T) string {
 	t.Helper()
-	line := regexp.MustCompile(`(?m)^helm install gateway https://\S+\.tgz --namespace gateway --create-namespace$`).FindString(installGuide(t))
-	if line == "" {
+	const command = `(?m)^helm install gateway (https://\S+\.tgz) --namespace gateway --create-namespace$`
+	match := regexp.MustCompile(command).FindStringSubmatch(read(t, "deploy/RELEASING.md"))
+	if match == nil {
 		t.Fatal("the installation guide has no line that installs the chart without values")
 	}
-	return strings.Fields(line)
+	return match[1]
 }
 
 // Helm reads the archive of a release. Without any values, its pods use the image that this release publishes.
 func TestChartOfRelease(t *testing.T) {
 	t.Parallel()
+
 	const version = "7.8.9"
-	archive := filepath.Join(t.TempDir(), filepath.Base(installLine(t)[3]))
+	archive := filepath.Join(t.TempDir(), filepath.Base(documentedChartURL(t)))
 	cmd := exec.CommandContext(t.Context(), "deploy/release-chart.sh", version, archive)
 	cmd.Dir = harness.Path(".")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	o, err := renderChartAt(archive, nil)
+
+	chart, err := renderChartAt(archive, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := regexp.MustCompile(`ghcr\.io/\S+:`).FindString(installGuide(t)) + version
-	if _, c := o.pod(t); c.Image != want {
-		t.Errorf("got the image %s, want %s", c.Image, want)
+
+	want := regexp.MustCompile(`ghcr\.io/\S+:`).FindString(read(t, "deploy/RELEASING.md")) + version
+	if _, container := chart.pod(t); container.Image != want {
+		t.Errorf("got the image %s, want %s", container.Image, want)
 	}
-	if *o.deployments["gateway"].Spec.Replicas != 3 || o.deployments["gateway-redis"] == nil || o.secrets["gateway"] == nil {
-		t.Error("want three nodes, a Redis and a Secret")
+	expectYAML(t, "replicas", chart.deployments["gateway"].Spec.Replicas, "3")
+	if chart.deployments["gateway-redis"] == nil {
+		t.Error("got no Redis")
+	}
+	if chart.secrets["gateway"] == nil {
+		t.Error("got no Secret")
 	}
 }

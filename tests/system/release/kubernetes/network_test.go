@@ -2,7 +2,6 @@ package kubernetes
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -12,109 +11,140 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 	"sigs.k8s.io/yaml"
-
-	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// Every selector matches the labels of the pods.
+// Kubernetes accepts a selector that matches no pod, and the object then silently has no effect.
 func TestSelectorsMatchPods(t *testing.T) {
 	t.Parallel()
-	o := build(t)
+
+	chart := renderGatewayOnly(t)
+	template, _ := chart.pod(t)
+	spreads := template.Spec.TopologySpreadConstraints
+	if len(chart.services) != 2 || len(chart.policies) != 2 || len(spreads) != 2 {
+		t.Errorf("got %d Services, %d policies and %d spreads, want two of each",
+			len(chart.services), len(chart.policies), len(spreads))
+	}
+
+	selectors := map[string]*metav1.LabelSelector{
+		"the Deployment":          chart.deployments["gateway"].Spec.Selector,
+		"the PodDisruptionBudget": chart.budgets["gateway"].Spec.Selector,
+	}
+	for name, service := range chart.services {
+		selectors["Service "+name] = &metav1.LabelSelector{MatchLabels: service.Spec.Selector}
+	}
+	for name, policy := range chart.policies {
+		selectors["NetworkPolicy "+name] = &policy.Spec.PodSelector
+	}
+	for i, spread := range spreads {
+		selectors[fmt.Sprintf("spread %d over %s", i, spread.TopologyKey)] = spread.LabelSelector
+	}
+	for owner, selector := range selectors {
+		chart.checkSelectsPods(t, owner, selector)
+	}
+
+	// An autoscaler names its target instead of selecting it.
+	target := chart.autoscalers["gateway"].Spec.ScaleTargetRef
+	expectYAML(t, "the target of the autoscaler", target, `{apiVersion: apps/v1, kind: Deployment, name: gateway}`)
+}
+
+// checkSelectsPods checks that a selector matches the gateway's pods, and not just because it is empty.
+func (o *objects) checkSelectsPods(t *testing.T, owner string, labelSelector *metav1.LabelSelector) {
+	t.Helper()
 	template, _ := o.pod(t)
-	check := func(what string, s *metav1.LabelSelector) {
-		t.Helper()
-		selector, err := metav1.LabelSelectorAsSelector(s)
-		if err != nil || selector.Empty() || !selector.Matches(labels.Set(template.Labels)) {
-			t.Errorf("the selector of %s is %s (%v); the pods have %v", what, selector, err, template.Labels)
-		}
-	}
-	check("the Deployment", o.deployments["gateway"].Spec.Selector)
-	check("the PodDisruptionBudget", o.budgets["gateway"].Spec.Selector)
-	for name, s := range o.services {
-		check("Service "+name, &metav1.LabelSelector{MatchLabels: s.Spec.Selector})
-	}
-	for name, p := range o.policies {
-		check("NetworkPolicy "+name, &p.Spec.PodSelector)
-	}
-	for _, c := range template.Spec.TopologySpreadConstraints {
-		check("the spread over "+c.TopologyKey, c.LabelSelector)
-	}
-	for name, a := range o.autoscalers {
-		if r := a.Spec.ScaleTargetRef; r.Kind != "Deployment" || r.APIVersion != "apps/v1" || o.deployments[r.Name] == nil {
-			t.Errorf("HorizontalPodAutoscaler %s scales %+v", name, r)
-		}
-	}
-	if len(o.services) != 2 || len(o.policies) != 2 || len(template.Spec.TopologySpreadConstraints) != 2 {
-		t.Errorf("%d Services, %d policies, %d spreads: want two each", len(o.services), len(o.policies), len(template.Spec.TopologySpreadConstraints))
+	selector, err := metav1.LabelSelectorAsSelector(labelSelector)
+	if err != nil || selector.Empty() || !selector.Matches(labels.Set(template.Labels)) {
+		t.Errorf("the selector of %s is %s (%v); the pods have %v", owner, selector, err, template.Labels)
 	}
 }
 
 // The pod's ports match its configuration, and the defaults of the gateway.
 func TestPortsMatchConfiguration(t *testing.T) {
 	t.Parallel()
-	o := build(t)
-	_, c := o.pod(t)
-	cfg := o.config(t)
-	_, gossip, _ := strings.Cut(cfg.Cluster.Bind, ":")
+	chart := renderGatewayOnly(t)
+	_, container := chart.pod(t)
+	config := chart.config(t)
+	_, gossip, _ := strings.Cut(config.Cluster.Bind, ":")
+
 	want := []string{
-		"admin " + port(cfg.Admin.Port) + "/TCP", "gossip " + gossip + "/TCP", "http " + port(cfg.Server.Port) + "/TCP",
+		"admin " + port(config.Admin.Port) + "/TCP",
+		"gossip " + gossip + "/TCP",
+		"http " + port(config.Server.Port) + "/TCP",
 	}
 	var got []string
-	for _, p := range c.Ports {
+	for _, p := range container.Ports {
 		got = append(got, fmt.Sprintf("%s %d/%s", p.Name, p.ContainerPort, protocol(p.Protocol)))
 	}
 	slices.Sort(got)
 	if !slices.Equal(got, want) {
 		t.Errorf("the container's ports are %q, the configuration's %q", got, want)
 	}
-	if cfg.Server.Port != 8080 || cfg.Admin.Port != 9901 {
-		t.Errorf("got the ports %d and %d, want 8080 and 9901", cfg.Server.Port, cfg.Admin.Port)
+
+	if config.Server.Port != 8080 || config.Admin.Port != 9901 {
+		t.Errorf("got the ports %d and %d, want 8080 and 9901", config.Server.Port, config.Admin.Port)
 	}
-	if want := "gateway-gossip:" + gossip; !slices.Equal(cfg.Cluster.Join, []string{want}) {
-		t.Errorf("cluster.join is %q, want the headless Service %s", cfg.Cluster.Join, want)
+	if want := "gateway-gossip:" + gossip; !slices.Equal(config.Cluster.Join, []string{want}) {
+		t.Errorf("cluster.join is %q, want the headless Service %s", config.Cluster.Join, want)
 	}
 }
 
-// Services target ports that the container has. Gateways find each other before they are ready.
+// A Service names its target port, and a wrong name would only show when a client connects.
 func TestServicesTargetExistingPorts(t *testing.T) {
 	t.Parallel()
-	o := build(t)
-	_, c := o.pod(t)
-	for name, s := range o.services {
-		for _, p := range s.Spec.Ports {
-			if !slices.ContainsFunc(c.Ports, func(at corev1.ContainerPort) bool {
-				return at.Name == p.TargetPort.StrVal && protocol(at.Protocol) == protocol(p.Protocol)
-			}) {
-				t.Errorf("Service %s: no port %s/%s", name, p.TargetPort.String(), protocol(p.Protocol))
+
+	chart := renderGatewayOnly(t)
+	_, container := chart.pod(t)
+
+	for name, service := range chart.services {
+		for _, offered := range service.Spec.Ports {
+			isTarget := func(p corev1.ContainerPort) bool {
+				return p.Name == offered.TargetPort.StrVal && protocol(p.Protocol) == protocol(offered.Protocol)
+			}
+			if !slices.ContainsFunc(container.Ports, isTarget) {
+				t.Errorf("Service %s: no port %s/%s", name, offered.TargetPort.String(), protocol(offered.Protocol))
 			}
 		}
 	}
-	if g := o.services["gateway-gossip"]; g == nil || g.Spec.ClusterIP != "None" || !g.Spec.PublishNotReadyAddresses || len(g.Spec.Ports) != 1 {
-		t.Errorf("want a headless Service gateway-gossip that publishes what is not ready, got %+v", g)
+
+	if got := chart.services["gateway"].Spec.Ports; len(got) != 1 || got[0].TargetPort.StrVal != "http" {
+		t.Errorf("Service gateway offers %+v, want only the port http", got)
 	}
-	s := o.services["gateway"]
-	if len(s.Spec.Ports) != 1 || s.Spec.Ports[0].TargetPort.StrVal != "http" {
-		t.Errorf("Service gateway offers %+v, want requests alone", s.Spec.Ports)
+}
+
+// Gateways must find each other before they are ready.
+func TestGossipServiceIsHeadlessAndListsPodsThatAreNotReady(t *testing.T) {
+	t.Parallel()
+
+	service := renderGatewayOnly(t).services["gateway-gossip"]
+	if service == nil {
+		t.Fatal("got no Service gateway-gossip")
+	}
+
+	expectYAML(t, "clusterIP", service.Spec.ClusterIP, "None")
+	expectYAML(t, "publishNotReadyAddresses", service.Spec.PublishNotReadyAddresses, "true")
+	if got := service.Spec.Ports; len(got) != 1 {
+		t.Errorf("got the ports %+v, want one", got)
 	}
 }
 
 // The network policies together allow exactly these connections.
 func TestNetworkPolicies(t *testing.T) {
 	t.Parallel()
-	o := build(t)
+	chart := renderGatewayOnly(t)
+
+	const releaseLabel = "app.kubernetes.io/instance=gateway," // Helm adds it
 	var got []string
-	for _, p := range o.policies {
-		if !slices.Equal(p.Spec.PolicyTypes, []networkingv1.PolicyType{networkingv1.PolicyTypeIngress}) {
-			t.Errorf("%s is a policy for %v", p.Name, p.Spec.PolicyTypes)
-		}
-		for _, rule := range p.Spec.Ingress {
-			for _, at := range rule.Ports {
-				from := strings.Replace(sources(rule.From), "app.kubernetes.io/instance=gateway,", "", 1) // Helm adds it
-				got = append(got, at.Port.String()+"/"+protocolOf(at.Protocol)+" from "+from)
+	for _, policy := range chart.policies {
+		expectYAML(t, "policyTypes of "+policy.Name, policy.Spec.PolicyTypes, `[Ingress]`)
+
+		for _, rule := range policy.Spec.Ingress {
+			from := strings.Replace(describePeers(rule.From), releaseLabel, "", 1)
+			for _, allowed := range rule.Ports {
+				got = append(got, allowed.Port.String()+"/"+protocolOf(allowed.Protocol)+" from "+from)
 			}
 		}
 	}
 	slices.Sort(got)
+
 	want := []string{
 		"admin/TCP from pods app.kubernetes.io/name=prometheus in namespaces kubernetes.io/metadata.name=monitoring",
 		"gossip/TCP from pods app.kubernetes.io/name=gateway",
@@ -125,37 +155,37 @@ func TestNetworkPolicies(t *testing.T) {
 	}
 }
 
-// The policy in docs/operate/kubernetes.md permits what every gateway needs.
+// The policy in docs/operate/kubernetes.md permits what every gateway needs: DNS, gossip and Redis.
 func TestDocumentedOutgoingPolicy(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile(harness.Path("docs/operate/kubernetes.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, text, _ := strings.Cut(string(page), "```yaml\napiVersion: ")
+
+	// The policy is the first manifest on the page.
+	_, text, _ := strings.Cut(read(t, "docs/operate/kubernetes.md"), "```yaml\napiVersion: ")
 	text, _, _ = strings.Cut(text, "```")
 	var policy networkingv1.NetworkPolicy
 	if err := yaml.UnmarshalStrict([]byte("apiVersion: "+text), &policy); err != nil {
 		t.Fatal(err)
 	}
-	o := build(t)
-	template, c := o.pod(t)
-	selector, err := metav1.LabelSelectorAsSelector(&policy.Spec.PodSelector)
-	if err != nil || selector.Empty() || !selector.Matches(labels.Set(template.Labels)) {
-		t.Errorf("the selector is %s (%v); the pods have %v", selector, err, template.Labels)
+
+	chart := renderGatewayOnly(t)
+	chart.checkSelectsPods(t, "the documented policy", &policy.Spec.PodSelector)
+
+	_, container := chart.pod(t)
+	_, redisPort, _ := strings.Cut(environment(container)["REDIS_ADDR"], ":")
+	_, gossipPort, _ := strings.Cut(chart.config(t).Cluster.Bind, ":")
+	want := []string{"53/UDP", "53/TCP", gossipPort + "/TCP", redisPort + "/TCP"}
+
+	var got []string
+	for _, allowed := range policy.Spec.Egress[0].Ports {
+		got = append(got, allowed.Port.String()+"/"+protocolOf(allowed.Protocol))
 	}
-	var ports []string
-	for _, p := range policy.Spec.Egress[0].Ports {
-		ports = append(ports, p.Port.String()+"/"+protocolOf(p.Protocol))
-	}
-	_, redis, _ := strings.Cut(environment(c)["REDIS_ADDR"], ":")
-	_, gossip, _ := strings.Cut(o.config(t).Cluster.Bind, ":")
-	if want := []string{"53/UDP", "53/TCP", gossip + "/TCP", redis + "/TCP"}; !slices.Equal(ports, want) {
-		t.Errorf("the policy permits %q, want %q", ports, want)
+	if !slices.Equal(got, want) {
+		t.Errorf("the policy permits %q, want %q", got, want)
 	}
 }
 
-func sources(peers []networkingv1.NetworkPolicyPeer) string {
+// describePeers returns the sources of a rule of a NetworkPolicy in words.
+func describePeers(peers []networkingv1.NetworkPolicyPeer) string {
 	if len(peers) == 0 {
 		return "anywhere"
 	}

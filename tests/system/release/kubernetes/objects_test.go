@@ -40,17 +40,14 @@ type podMonitor struct {
 	Spec map[string]any `json:"spec"`
 }
 
-// build renders the chart with an autoscaler and without its own Redis, so that all objects belong to the gateway.
-func build(t *testing.T) *objects {
+// renderGatewayOnly renders the chart with an autoscaler and without its own Redis, so that all objects belong to the
+// gateway.
+func renderGatewayOnly(t *testing.T) *objects {
 	t.Helper()
-	o, err := renderChart(map[string]any{
-		"redis":       map[string]any{"enabled": false, "address": "redis:6379"},
-		"autoscaling": map[string]any{"enabled": true},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return o
+	return render(t, `
+redis: {enabled: false, address: "redis:6379"}
+autoscaling: {enabled: true}
+`)
 }
 
 // add decodes strictly: a field that the Kubernetes API does not know is an error.
@@ -82,6 +79,7 @@ func (o *objects) add(kind, name string, text []byte) error {
 	return fmt.Errorf("%s is not expected here", kind)
 }
 
+// decode parses a manifest as the API server does, and stores the object in the map under its name.
 func decode[T any](into *map[string]*T, name string, text []byte) error {
 	object := new(T)
 	asJSON, err := yaml.YAMLToJSONStrict(text)
@@ -110,21 +108,32 @@ func (o *objects) pod(t *testing.T) (*corev1.PodTemplateSpec, *corev1.Container)
 	return &d.Spec.Template, &d.Spec.Template.Spec.Containers[0]
 }
 
+// The other tests rely on objects.add to notice a mistake in a manifest of the chart.
 func TestUnknownFieldsAreRejected(t *testing.T) {
 	t.Parallel()
-	var o objects
-	good := "apiVersion: v1\nkind: Service\nmetadata: {name: a}\nspec: {selector: {a: b}}"
-	if err := o.add("v1 Service", "a", []byte(good)); err != nil {
-		t.Error(err)
+
+	const service = `
+apiVersion: v1
+kind: Service
+metadata: {name: a}
+spec:
+  selector: {a: b}
+`
+	var chart objects
+	if err := chart.add("v1 Service", "a", []byte(service)); err != nil {
+		t.Errorf("a valid Service is rejected: %v", err)
 	}
-	for _, field := range []string{"selectors", "Selector"} {
-		t.Run(field, func(t *testing.T) {
-			if err := o.add("v1 Service", "a", []byte(strings.Replace(good, "selector", field, 1))); err == nil {
-				t.Errorf("spec.%s is taken for a field of a Service", field)
+
+	for _, typo := range []string{"selectors", "Selector"} {
+		t.Run(typo, func(t *testing.T) {
+			misspelled := strings.Replace(service, "selector", typo, 1)
+			if err := chart.add("v1 Service", "a", []byte(misspelled)); err == nil {
+				t.Errorf("spec.%s is accepted as a field of a Service", typo)
 			}
 		})
 	}
-	if err := o.add("v1 Pod", "a", nil); err == nil {
-		t.Error("a kind that no test looks at is taken")
+
+	if err := chart.add("v1 Pod", "a", nil); err == nil {
+		t.Error("a Pod is accepted, although no test looks at that kind")
 	}
 }

@@ -11,105 +11,133 @@ import (
 // The pod has only the privileges that it needs.
 func TestPodHasMinimalRights(t *testing.T) {
 	t.Parallel()
-	o := build(t)
-	template, c := o.pod(t)
-	pod := template.Spec.SecurityContext
-	own := c.SecurityContext
-	if pod == nil || own == nil {
+
+	template, container := renderGatewayOnly(t).pod(t)
+	pod := template.Spec
+	if pod.SecurityContext == nil || container.SecurityContext == nil {
 		t.Fatal("want security contexts on pod and container")
 	}
-	expect := func(what string, ok bool) {
-		t.Helper()
-		if !ok {
-			t.Errorf("want %s", what)
-		}
-	}
-	expect("runAsNonRoot and the image's user 65532", is(pod.RunAsNonRoot, true) && is(pod.RunAsUser, 65532) && is(pod.RunAsGroup, 65532))
-	expect("seccomp RuntimeDefault", pod.SeccompProfile != nil && pod.SeccompProfile.Type == corev1.SeccompProfileTypeRuntimeDefault)
-	expect("a read-only root file system", is(own.ReadOnlyRootFilesystem, true))
-	expect("no privilege escalation", is(own.AllowPrivilegeEscalation, false))
-	expect("no capability", own.Capabilities != nil && slices.Equal(own.Capabilities.Drop, []corev1.Capability{"ALL"}) && len(own.Capabilities.Add) == 0)
-	expect("no service account's token", is(template.Spec.AutomountServiceAccountToken, false))
-	expect("no variables of Services", is(template.Spec.EnableServiceLinks, false))
-	expect("not the host's network", !template.Spec.HostNetwork && !template.Spec.HostPID)
+
+	const imageUser = "65532"
+	expectYAML(t, "runAsNonRoot", pod.SecurityContext.RunAsNonRoot, "true")
+	expectYAML(t, "runAsUser", pod.SecurityContext.RunAsUser, imageUser)
+	expectYAML(t, "runAsGroup", pod.SecurityContext.RunAsGroup, imageUser)
+	expectYAML(t, "seccompProfile", pod.SecurityContext.SeccompProfile, "{type: RuntimeDefault}")
+
+	expectYAML(t, "readOnlyRootFilesystem", container.SecurityContext.ReadOnlyRootFilesystem, "true")
+	expectYAML(t, "allowPrivilegeEscalation", container.SecurityContext.AllowPrivilegeEscalation, "false")
+	expectYAML(t, "capabilities", container.SecurityContext.Capabilities, "{drop: [ALL]}")
+
+	expectYAML(t, "automountServiceAccountToken", pod.AutomountServiceAccountToken, "false")
+	expectYAML(t, "enableServiceLinks", pod.EnableServiceLinks, "false")
+	expectYAML(t, "hostNetwork", pod.HostNetwork, "false")
+	expectYAML(t, "hostPID", pod.HostPID, "false")
 }
 
 // The gateway derives the memory limit of its garbage collector from the container's limit.
 func TestPodHasResourceLimits(t *testing.T) {
 	t.Parallel()
-	o := build(t)
-	_, c := o.pod(t)
-	if c.Resources.Limits.Memory().IsZero() {
-		t.Error("want a limit of memory")
-	}
-	if c.Resources.Requests.Cpu().IsZero() || c.Resources.Requests.Memory().IsZero() || c.Resources.Limits.Cpu().IsZero() {
-		t.Error("want requests of CPU and memory and a limit of CPU")
+
+	_, container := renderGatewayOnly(t).pod(t)
+
+	for _, resource := range []corev1.ResourceName{corev1.ResourceCPU, corev1.ResourceMemory} {
+		if request := container.Resources.Requests[resource]; request.IsZero() {
+			t.Errorf("want a request of %s", resource)
+		}
+		if limit := container.Resources.Limits[resource]; limit.IsZero() {
+			t.Errorf("want a limit of %s", resource)
+		}
 	}
 }
 
-// Kubernetes waits as long as the configured shutdown takes.
+// A pod that stops sleeps in preStop and then gets SIGTERM. The gateway keeps its listener open for drain_delay_ms, and
+// ends within drain_timeout_ms. Kubernetes must not kill it earlier, and must stop sending requests in time.
 func TestGracePeriodCoversShutdown(t *testing.T) {
 	t.Parallel()
-	o := build(t)
-	template, c := o.pod(t)
-	server := o.config(t).Server
-	if c.Lifecycle == nil || c.Lifecycle.PreStop == nil || c.Lifecycle.PreStop.Sleep == nil {
+
+	chart := renderGatewayOnly(t)
+	template, container := chart.pod(t)
+	server := chart.config(t).Server
+	lifecycle := container.Lifecycle
+	if lifecycle == nil || lifecycle.PreStop == nil || lifecycle.PreStop.Sleep == nil {
 		t.Fatal("want a preStop that sleeps: the image has no shell")
 	}
-	const spare = 2000
-	needs := c.Lifecycle.PreStop.Sleep.Seconds*1000 + server.DrainTimeoutMS + spare
-	if grace := *template.Spec.TerminationGracePeriodSeconds * 1000; grace < needs {
-		t.Errorf("terminationGracePeriodSeconds is %d ms, want at least preStop, drain_timeout_ms and %d: %d", grace, spare, needs)
+	preStopMS := lifecycle.PreStop.Sleep.Seconds * 1000
+
+	const spareMS = 2000
+	graceMS := *template.Spec.TerminationGracePeriodSeconds * 1000
+	if want := preStopMS + server.DrainTimeoutMS + spareMS; graceMS < want {
+		t.Errorf("the grace period is %d ms, want at least %d: preStop, drain_timeout_ms and %d ms to spare",
+			graceMS, want, spareMS)
 	}
+
 	if server.DrainDelayMS <= 0 || server.DrainDelayMS >= server.DrainTimeoutMS {
-		t.Errorf("drain_delay_ms is %d, want above 0 and below drain_timeout_ms %d", server.DrainDelayMS, server.DrainTimeoutMS)
+		t.Errorf("drain_delay_ms is %d, want above 0 and below drain_timeout_ms %d",
+			server.DrainDelayMS, server.DrainTimeoutMS)
 	}
-	r := c.ReadinessProbe
-	if notice := int64(r.PeriodSeconds*r.FailureThreshold) * 1000; notice > server.DrainDelayMS+c.Lifecycle.PreStop.Sleep.Seconds*1000 {
-		t.Errorf("/ready is given up on after %d ms, when the listener is closed", notice)
+
+	probe := container.ReadinessProbe
+	notReadyAfterMS := int64(probe.PeriodSeconds*probe.FailureThreshold) * 1000
+	closedAfterMS := preStopMS + server.DrainDelayMS
+	if notReadyAfterMS > closedAfterMS {
+		t.Errorf("the readiness probe fails after %d ms, but the listener closes after %d ms",
+			notReadyAfterMS, closedAfterMS)
 	}
 }
 
 // Kubernetes updates a mounted directory, but never a subPath.
 func TestConfigurationIsMountedAsDirectory(t *testing.T) {
 	t.Parallel()
-	o := build(t)
-	template, c := o.pod(t)
-	if len(c.VolumeMounts) != 1 || len(template.Spec.Volumes) != 1 || template.Spec.Volumes[0].ConfigMap == nil {
+
+	template, container := renderGatewayOnly(t).pod(t)
+	volumes := template.Spec.Volumes
+	if len(container.VolumeMounts) != 1 || len(volumes) != 1 || volumes[0].ConfigMap == nil {
 		t.Fatal("want one volume, the ConfigMap's")
 	}
-	m := c.VolumeMounts[0]
-	v := template.Spec.Volumes[0]
-	if m.Name != v.Name || m.SubPath != "" || !m.ReadOnly || v.ConfigMap.Name != "gateway" {
-		t.Errorf("mount %+v of %+v: want ConfigMap gateway, read-only, without subPath", m, v.ConfigMap)
+	volume := volumes[0]
+	mount := container.VolumeMounts[0]
+
+	if mount.Name != volume.Name || volume.ConfigMap.Name != "gateway" {
+		t.Errorf("got the mount %+v of %+v, want the ConfigMap gateway", mount, volume)
 	}
-	if want := []string{"-config", m.MountPath + "/config.yaml"}; !slices.Equal(c.Args, want) {
-		t.Errorf("arguments %q, want %q", c.Args, want)
+	if mount.SubPath != "" || !mount.ReadOnly {
+		t.Errorf("got the mount %+v, want it read-only and without subPath", mount)
+	}
+	if want := []string{"-config", mount.MountPath + "/config.yaml"}; !slices.Equal(container.Args, want) {
+		t.Errorf("got the arguments %q, want %q", container.Args, want)
 	}
 }
 
-// Without Redis, a gateway divides the limits by at least the smallest number of pods.
+// redis.min_nodes and the disruption budget must fit the smallest number of pods that the autoscaler allows.
 func TestNumbersOfPodsAgree(t *testing.T) {
 	t.Parallel()
-	o := build(t)
-	a := o.autoscalers["gateway"]
-	if a == nil || a.Spec.MinReplicas == nil || a.Spec.MaxReplicas <= *a.Spec.MinReplicas {
-		t.Fatalf("want an autoscaler with room, got %+v", a)
+
+	chart := renderGatewayOnly(t)
+	autoscaler := chart.autoscalers["gateway"]
+	if autoscaler == nil || autoscaler.Spec.MinReplicas == nil {
+		t.Fatalf("want an autoscaler with minReplicas, got %+v", autoscaler)
 	}
-	if got := o.config(t).Redis.MinNodes; got != *a.Spec.MinReplicas {
-		t.Errorf("redis.min_nodes is %d with at least %d replicas", got, *a.Spec.MinReplicas)
+	minPods := *autoscaler.Spec.MinReplicas
+
+	if got := autoscaler.Spec.MaxReplicas; got <= minPods {
+		t.Errorf("maxReplicas is %d, want more than %d", got, minPods)
 	}
-	if b := o.budgets["gateway"].Spec.MaxUnavailable; b == nil || b.IntValue() < 1 || b.IntValue() >= int(*a.Spec.MinReplicas) {
-		t.Errorf("the disruption budget allows %v of %d pods to go", b, *a.Spec.MinReplicas)
+
+	// While Redis is down, a gateway divides the limits by at least min_nodes.
+	if got := chart.config(t).Redis.MinNodes; got != minPods {
+		t.Errorf("redis.min_nodes is %d, want %d", got, minPods)
+	}
+
+	unavailable := chart.budgets["gateway"].Spec.MaxUnavailable
+	if unavailable == nil || unavailable.IntValue() < 1 || unavailable.IntValue() >= int(minPods) {
+		t.Errorf("the disruption budget lets %v of %d pods go, want some but not all", unavailable, minPods)
 	}
 }
 
-func is[T comparable](p *T, want T) bool { return p != nil && *p == want }
-
 // environment returns the container's variables, with an address for the pod.
-func environment(c *corev1.Container) map[string]string {
+func environment(container *corev1.Container) map[string]string {
 	env := map[string]string{}
-	for _, e := range c.Env {
+	for _, e := range container.Env {
 		value := e.Value
 		if e.ValueFrom != nil && e.ValueFrom.FieldRef != nil && e.ValueFrom.FieldRef.FieldPath == "status.podIP" {
 			value = "10.1.2.3"
