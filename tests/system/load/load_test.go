@@ -23,12 +23,24 @@ import (
 )
 
 var (
-	steady  = harness.Path("tests/load.js")
-	cluster = harness.Path("tests/load/cluster.js")
+	steadyScript  = harness.Path("tests/load.js")
+	clusterScript = harness.Path("tests/load/cluster.js")
 )
 
 // noLatencyLimit is set where responses may take long, because the machine may be busy.
 const noLatencyLimit = "P99_MS=600000"
+
+// These are thresholds of the scripts, as runScript returns them.
+const (
+	errorRate       = "http_req_failed rate<"
+	latency         = "http_req_duration p(99)<"
+	dropped         = "dropped_iterations count<"
+	retryAfterCheck = "checks rate=="
+	mostPerUser     = "admitted{scope:user} count<="
+	mostPerIP       = "admitted{scope:ip} count<="
+	leastPerUser    = "admitted{scope:user} count>="
+	leastPerIP      = "admitted{scope:ip} count>="
+)
 
 var missedThreshold = regexp.MustCompile(`(?m)^✗ (.*?[<>=]+)`)
 
@@ -42,6 +54,7 @@ func runScript(t *testing.T, script, gateway string, env ...string) (missed []st
 	for _, match := range missedThreshold.FindAllStringSubmatch(string(out), -1) {
 		missed = append(missed, match[1])
 	}
+
 	want := 0
 	if len(missed) > 0 {
 		want = 99 // as k6
@@ -53,9 +66,9 @@ func runScript(t *testing.T, script, gateway string, env ...string) (missed []st
 	return missed, string(out)
 }
 
-// target is a fake gateway. Its limits count time in requests, not in seconds: the script offers three
-// times the limit, so every third request adds a token.
-type target struct {
+// fakeGateway behaves or misbehaves as its first fields say. Its limits count time in requests, not in seconds: the
+// script offers three times the limit, so every third request adds a token.
+type fakeGateway struct {
 	status     int           // 0: 200
 	failEvery  int           // every n-th request gets a 503; 0: none
 	delay      time.Duration // of each response
@@ -68,14 +81,16 @@ type target struct {
 	admitted map[bool]int
 }
 
-func (g *target) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+// ServeHTTP takes every request with a token for the same user.
+func (g *fakeGateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	time.Sleep(g.delay)
 	w.Header().Set("Location", "/elsewhere") // for redirects
 	w.Header().Set("Retry-After", g.retryAfter)
 	w.WriteHeader(g.respond(r.Header.Get("Authorization") != ""))
 }
 
-func (g *target) respond(user bool) int {
+// respond counts a request of a user, or of an anonymous client, and returns its status.
+func (g *fakeGateway) respond(user bool) int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.requests++
@@ -93,68 +108,183 @@ func (g *target) respond(user bool) int {
 	return max(g.status, http.StatusOK)
 }
 
-// Each threshold passes if the gateway behaves, and fails if it does not.
-func TestThresholds(t *testing.T) {
+// Each threshold of the k6 scripts passes if the gateway behaves, and fails if it does not. The scripts allow 1 % of
+// errors, and from 95 to 102 % of a limit (see tests/load/scenarios.json).
+func TestThresholdsFailOnlyIfTheGatewayMisbehaves(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "k6 scripts", "node")
+
 	short := []string{"DURATION=300ms", "SHARE=0.5", noLatencyLimit}
 	throughput := append([]string{"PROFILE=throughput"}, short...)
 	flood := []string{"SECONDS=1", "USER_RPS=50", "USER_BURST=30", "IP_RPS=100", "IP_BURST=50"}
+
+	tests := []struct {
+		name       string
+		script     string
+		env        []string
+		gateway    *fakeGateway
+		wantMissed []string // at least these thresholds; empty: none at all
+	}{
+		{
+			name:    "all is well",
+			script:  steadyScript,
+			env:     short,
+			gateway: &fakeGateway{},
+		},
+		{
+			name:       "2 % errors",
+			script:     steadyScript,
+			env:        short,
+			gateway:    &fakeGateway{failEvery: 50},
+			wantMissed: []string{errorRate},
+		},
+		{
+			name:       "redirects",
+			script:     steadyScript,
+			env:        short,
+			gateway:    &fakeGateway{status: http.StatusFound},
+			wantMissed: []string{errorRate},
+		},
+		{
+			name:       "refusals",
+			script:     steadyScript,
+			env:        short,
+			gateway:    &fakeGateway{status: http.StatusTooManyRequests},
+			wantMissed: []string{errorRate},
+		},
+		{
+			name:       "slow responses",
+			script:     steadyScript,
+			env:        []string{"DURATION=300ms", "SHARE=0.1", "P99_MS=20"},
+			gateway:    &fakeGateway{delay: 60 * time.Millisecond},
+			wantMissed: []string{latency},
+		},
+		{
+			name:       "more load than k6 can offer",
+			script:     steadyScript,
+			env:        []string{"DURATION=5ms", "SHARE=1000", noLatencyLimit},
+			gateway:    &fakeGateway{},
+			wantMissed: []string{dropped},
+		},
+		{
+			name:    "throughput",
+			script:  steadyScript,
+			env:     throughput,
+			gateway: &fakeGateway{},
+		},
+		{
+			name:       "throughput with errors",
+			script:     steadyScript,
+			env:        throughput,
+			gateway:    &fakeGateway{failEvery: 1},
+			wantMissed: []string{errorRate},
+		},
+		{
+			name:       "throughput with slow responses",
+			script:     steadyScript,
+			env:        []string{"PROFILE=throughput", "DURATION=300ms", "P99_MS=20"},
+			gateway:    &fakeGateway{delay: 60 * time.Millisecond},
+			wantMissed: []string{latency},
+		},
+		{
+			name:    "exactly the limit",
+			script:  clusterScript,
+			env:     flood,
+			gateway: &fakeGateway{limit: 1, retryAfter: "1"},
+		},
+		{
+			name:       "no limit",
+			script:     clusterScript,
+			env:        flood,
+			gateway:    &fakeGateway{},
+			wantMissed: []string{mostPerUser, mostPerIP},
+		},
+		{
+			name:       "10 % too many",
+			script:     clusterScript,
+			env:        flood,
+			gateway:    &fakeGateway{limit: 1.1, retryAfter: "1"},
+			wantMissed: []string{mostPerUser, mostPerIP},
+		},
+		{
+			name:       "20 % too few",
+			script:     clusterScript,
+			env:        flood,
+			gateway:    &fakeGateway{limit: 0.8, retryAfter: "1"},
+			wantMissed: []string{leastPerUser, leastPerIP},
+		},
+		{
+			name:       "2 % errors",
+			script:     clusterScript,
+			env:        flood,
+			gateway:    &fakeGateway{limit: 1, retryAfter: "1", failEvery: 50},
+			wantMissed: []string{errorRate},
+		},
+		{
+			name:       "no Retry-After",
+			script:     clusterScript,
+			env:        flood,
+			gateway:    &fakeGateway{limit: 1},
+			wantMissed: []string{retryAfterCheck},
+		},
+		{
+			name:       "Retry-After is not a number",
+			script:     clusterScript,
+			env:        flood,
+			gateway:    &fakeGateway{limit: 1, retryAfter: "soon"},
+			wantMissed: []string{retryAfterCheck},
+		},
+		{
+			name:       "more load than k6 can offer",
+			script:     clusterScript,
+			env:        []string{"SECONDS=0.01", "USER_RPS=100000", "IP_RPS=100000"},
+			gateway:    &fakeGateway{},
+			wantMissed: []string{dropped},
+		},
+	}
+
+	// The scripts mostly wait, and t.Parallel would run only one per core.
 	var running sync.WaitGroup
 	defer running.Wait()
 	permits := make(chan struct{}, 4) // more scripts would only wait for the processor
-	f := func(name, script string, env []string, g *target, want ...string) {
-		running.Go(func() { // the scripts mostly wait, and t.Parallel would run only one per core
-			t.Run(testutil.CaseName(filepath.Base(script), name), func(t *testing.T) {
+
+	for _, test := range tests {
+		running.Go(func() {
+			t.Run(testutil.CaseName(filepath.Base(test.script), test.name), func(t *testing.T) {
 				permits <- struct{}{}
 				defer func() { <-permits }()
-				g.seen = map[bool]int{}
-				g.admitted = map[bool]int{}
-				server := httptest.NewServer(g)
+
+				test.gateway.seen = map[bool]int{}
+				test.gateway.admitted = map[bool]int{}
+				server := httptest.NewServer(test.gateway)
 				defer server.Close()
-				missed, output := runScript(t, script, server.URL, env...)
-				isMissed := func(threshold string) bool { return slices.Contains(missed, threshold) }
-				if (len(want) == 0 && len(missed) > 0) || slices.ContainsFunc(want, func(w string) bool { return !isMissed(w) }) {
-					t.Errorf("missed %q, want %q\n%s", missed, want, output)
+
+				missed, output := runScript(t, test.script, server.URL, test.env...)
+
+				if len(test.wantMissed) == 0 && len(missed) > 0 {
+					t.Errorf("missed %q, want none\n%s", missed, output)
+				}
+				for _, want := range test.wantMissed {
+					if !slices.Contains(missed, want) {
+						t.Errorf("missed %q, want %q among them\n%s", missed, want, output)
+					}
 				}
 			})
 		})
 	}
-	const (
-		errorRate = "http_req_failed rate<"
-		latency   = "http_req_duration p(99)<"
-		dropped   = "dropped_iterations count<"
-	)
-	f("all is well", steady, short, &target{})
-	f("2 % errors", steady, short, &target{failEvery: 50}, errorRate)
-	f("redirects", steady, short, &target{status: http.StatusFound}, errorRate)
-	f("refusals", steady, short, &target{status: http.StatusTooManyRequests}, errorRate)
-	f("slow responses", steady, []string{"DURATION=300ms", "SHARE=0.1", "P99_MS=20"}, &target{delay: 60 * time.Millisecond}, latency)
-	f("more load than k6 can offer", steady, []string{"DURATION=5ms", "SHARE=1000", noLatencyLimit}, &target{}, dropped)
-
-	f("throughput", steady, throughput, &target{})
-	f("throughput with errors", steady, throughput, &target{failEvery: 1}, errorRate)
-	f("throughput with slow responses", steady, []string{"PROFILE=throughput", "DURATION=300ms", "P99_MS=20"}, &target{delay: 60 * time.Millisecond}, latency)
-
-	tooMany := []string{"admitted{scope:user} count<=", "admitted{scope:ip} count<="}
-	tooFew := []string{"admitted{scope:user} count>=", "admitted{scope:ip} count>="}
-	f("exactly the limit", cluster, flood, &target{limit: 1, retryAfter: "1"})
-	f("no limit", cluster, flood, &target{}, tooMany...)
-	f("10 % too many", cluster, flood, &target{limit: 1.1, retryAfter: "1"}, tooMany...)
-	f("20 % too few", cluster, flood, &target{limit: 0.8, retryAfter: "1"}, tooFew...)
-	f("2 % errors", cluster, flood, &target{limit: 1, retryAfter: "1", failEvery: 50}, errorRate)
-	f("no Retry-After", cluster, flood, &target{limit: 1}, "checks rate==")
-	f("Retry-After is not a number", cluster, flood, &target{limit: 1, retryAfter: "soon"}, "checks rate==")
-	f("more load than k6 can offer", cluster, []string{"SECONDS=0.01", "USER_RPS=100000", "IP_RPS=100000"}, &target{}, dropped)
 }
 
 func TestUnknownProfileIsAnError(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "k6 scripts", "node")
-	cmd := exec.CommandContext(t.Context(), "node", "k6stub.mjs", steady)
+
+	cmd := exec.CommandContext(t.Context(), "node", "k6stub.mjs", steadyScript)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "PROFILE=fast"}
-	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "PROFILE: must be steady or throughput, got fast") {
-		t.Errorf("got %v:\n%s", err, out)
+	output, err := cmd.CombinedOutput()
+
+	const want = "PROFILE: must be steady or throughput, got fast"
+	if err == nil || !strings.Contains(string(output), want) {
+		t.Errorf("got %v and this output, want a failure with %q:\n%s", err, want, output)
 	}
 }
 
@@ -182,29 +312,33 @@ var longTimeouts = strings.NewReplacer(
 func TestSteadyLoadPassesOnTheShippedConfig(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "k6 scripts", "node")
-	text, err := os.ReadFile(harness.Path("config.yaml"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	config := longTimeouts.Replace(string(text))
+
+	config := longTimeouts.Replace(string(testutil.Must(os.ReadFile(harness.Path("config.yaml")))))
 	redis := harness.StartRedis(t)
 	upstream := harness.StartUpstream(t)
 	var nodes []*harness.Node
-	join := ""
+	join := "" // the first node has nobody to join
 	for range 3 {
-		nodes = append(nodes, harness.Start(t, config, "GATEWAY_HOST=127.0.0.1", "PORT=0", "ADMIN_PORT=0", "DRAIN_DELAY_MS=0", "REDIS_ADDR="+redis.Addr,
-			"CLUSTER_BIND=127.0.0.1:0", "CLUSTER_JOIN="+join, "USERS_UPSTREAM="+upstream.URL, "PUBLIC_UPSTREAM="+upstream.URL))
+		nodes = append(nodes, harness.Start(t, config,
+			"GATEWAY_HOST=127.0.0.1", "PORT=0", "ADMIN_PORT=0", "DRAIN_DELAY_MS=0",
+			"REDIS_ADDR="+redis.Addr,
+			"CLUSTER_BIND=127.0.0.1:0", "CLUSTER_JOIN="+join,
+			"USERS_UPSTREAM="+upstream.URL, "PUBLIC_UPSTREAM="+upstream.URL,
+		))
 		join = nodes[0].Cluster().Own().Address
 	}
 	harness.WaitForMembers(t, nodes)
 	gateway := balance(t, nodes)
+
 	env := []string{"DURATION=300ms", "SHARE=0.1", noLatencyLimit} // fewer requests than the limits allow at once
-	if missed, output := runScript(t, steady, gateway, env...); len(missed) > 0 {
-		t.Errorf("missed %q:\n%s", missed, output)
+	if missed, output := runScript(t, steadyScript, gateway, env...); len(missed) > 0 {
+		t.Errorf("missed %q, want none:\n%s", missed, output)
 	}
-	missed, output := runScript(t, steady, gateway, append(env, "JWT_SECRET=another")...)
-	if !slices.Equal(missed, []string{"http_req_failed rate<"}) {
-		t.Errorf("with tokens that the gateway rejects: missed %q:\n%s", missed, output)
+
+	// The script notices if the gateway rejects its tokens.
+	missed, output := runScript(t, steadyScript, gateway, append(env, "JWT_SECRET=another")...)
+	if want := []string{errorRate}; !slices.Equal(missed, want) {
+		t.Errorf("with another secret: missed %q, want %q:\n%s", missed, want, output)
 	}
 }
 
@@ -214,25 +348,40 @@ func TestSteadyLoadPassesOnTheShippedConfig(t *testing.T) {
 func TestClusterLoadFindsNodesThatDoNotShareLimits(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "k6 scripts", "node")
-	env := []string{"JWT_SECRET=" + harness.Secret, "SECONDS=1", "USER_RPS=10", "USER_BURST=10", "IP_RPS=10", "IP_BURST=10"}
-	upstream := harness.StartUpstream(t)
-	config := harness.Config{Routes: []string{
-		`path: "/api/users/*", upstream: "` + upstream.URL + `", auth_required: true, rate_limit: [{rate: 1, per: day, burst: 20, key_by: user, strict: true}], retry: {attempts: 5}`,
-		`path: "/api/public/*", upstream: "` + upstream.URL + `", rate_limit: [{rate: 1, per: day, burst: 20, key_by: ip, strict: true}], retry: {attempts: 5}`,
-	}}
+
+	env := []string{
+		"JWT_SECRET=" + harness.Secret,
+		"SECONDS=1",
+		"USER_RPS=10", "USER_BURST=10",
+		"IP_RPS=10", "IP_BURST=10",
+	}
+	config := harness.Config{Upstream: harness.StartUpstream(t).URL, Sections: `
+routes:
+  - path: "/api/users/*"
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit: [{rate: 1, per: day, burst: 20, key_by: user, strict: true}]
+    retry: {attempts: 5}
+  - path: "/api/public/*"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{rate: 1, per: day, burst: 20, key_by: ip, strict: true}]
+    retry: {attempts: 5}
+`}
+
 	var alone []*harness.Node
 	for range 3 {
 		alone = append(alone, harness.Start(t, config.YAML()))
 	}
-	missed, output := runScript(t, cluster, balance(t, alone), env...)
-	if !slices.Contains(missed, "admitted{scope:user} count<=") || !slices.Contains(missed, "admitted{scope:ip} count<=") {
-		t.Errorf("nodes that do not share limits: missed %q:\n%s", missed, output)
+	missed, output := runScript(t, clusterScript, balance(t, alone), env...)
+	if !slices.Contains(missed, mostPerUser) || !slices.Contains(missed, mostPerIP) {
+		t.Errorf("nodes that do not share limits: missed %q, want both upper bounds:\n%s", missed, output)
 	}
+
 	testutil.Eventually(t, "Redis replies to everything in time", func() bool {
 		config.Redis = harness.StartRedis(t).Addr
 		nodes := harness.StartCluster(t, 3, config)
 		harness.WaitForRedis(t, nodes...)
-		missed, output = runScript(t, cluster, balance(t, nodes), env...)
+		missed, output = runScript(t, clusterScript, balance(t, nodes), env...)
 		late := 0.0
 		for _, n := range nodes {
 			late += n.Metrics().LateChecks()

@@ -19,12 +19,15 @@ type scenarios struct {
 	Limits    map[string]limit
 	Scenarios map[string]struct {
 		Targets []struct {
-			Path, Limit  string
-			Users, Share float64
+			Path  string
+			Limit string  // a key of Limits
+			Users float64 // each has its own limit; 0: the requests are anonymous
+			Share float64 // the rate of requests, as a fraction of the limit
 		}
 	}
 }
 
+// readScenarios reads tests/load/scenarios.json, from which the k6 scripts take their load.
 func readScenarios(t *testing.T) (s scenarios) {
 	t.Helper()
 	text, err := os.ReadFile(harness.Path("tests/load/scenarios.json"))
@@ -37,6 +40,7 @@ func readScenarios(t *testing.T) (s scenarios) {
 	return s
 }
 
+// loadConfig loads a configuration file without environment variables, so that its defaults apply.
 func loadConfig(t *testing.T, path string) *config.Config {
 	t.Helper()
 	c, err := config.Load(path, func(string) (string, bool) { return "", false })
@@ -46,49 +50,61 @@ func loadConfig(t *testing.T, path string) *config.Config {
 	return c
 }
 
+// The scripts calculate their load from a copy of the limits in config.yaml, which must not get out of date.
 func TestScenariosHaveTheLimitsOfTheShippedConfig(t *testing.T) {
 	t.Parallel()
-	s := readScenarios(t)
-	c := loadConfig(t, harness.Path("config.yaml"))
-	want := map[string]config.RateLimit{"global": c.GlobalRateLimit[0]}
-	for _, target := range s.Scenarios["steady"].Targets {
-		for _, route := range c.Routes {
+
+	file := readScenarios(t)
+	shipped := loadConfig(t, harness.Path("config.yaml"))
+
+	// Each target names the limit of the route that serves its path.
+	want := map[string]config.RateLimit{"global": shipped.GlobalRateLimit[0]}
+	for _, target := range file.Scenarios["steady"].Targets {
+		for _, route := range shipped.Routes {
 			if strings.HasPrefix(target.Path, strings.TrimSuffix(route.Path[0], "*")) {
 				want[target.Limit] = route.RateLimits[0]
 			}
 		}
 	}
-	if len(want) != len(s.Limits) {
-		t.Errorf("config.yaml has the limits %v, scenarios.json %v", want, s.Limits)
+
+	if len(want) != len(file.Limits) {
+		t.Errorf("config.yaml has the limits %v, scenarios.json %v", want, file.Limits)
 	}
-	for name, got := range s.Limits {
-		if w := want[name]; float64(w.RPS) != got.RPS || float64(w.Burst) != got.Burst {
-			t.Errorf("limit %s: scenarios.json has %v, config.yaml %v", name, got, w)
+	for name, got := range file.Limits {
+		if float64(want[name].RPS) != got.RPS || float64(want[name].Burst) != got.Burst {
+			t.Errorf("limit %s: scenarios.json has %v, config.yaml %v", name, got, want[name])
 		}
 	}
 }
 
 func TestSteadyLoadIs70PercentOfTheGlobalLimit(t *testing.T) {
 	t.Parallel()
-	s := readScenarios(t)
-	var sum float64
-	for _, target := range s.Scenarios["steady"].Targets {
-		sum += target.Share * s.Limits[target.Limit].RPS * max(target.Users, 1)
+
+	file := readScenarios(t)
+
+	var totalRPS float64
+	for _, target := range file.Scenarios["steady"].Targets {
+		clients := max(target.Users, 1) // anonymous requests come from one address
+		totalRPS += target.Share * file.Limits[target.Limit].RPS * clients
 	}
-	if want := 0.7 * s.Limits["global"].RPS; math.Abs(sum-want) > 1e-6 {
-		t.Errorf("the steady load is %v requests per second, want %v", sum, want)
+
+	if want := 0.7 * file.Limits["global"].RPS; math.Abs(totalRPS-want) > 1e-6 {
+		t.Errorf("the steady load is %v requests per second, want %v", totalRPS, want)
 	}
 }
 
+// The throughput profile runs on this configuration, and must measure the gateway instead of a limit.
 func TestUnlimitedConfigHasNoLimits(t *testing.T) {
 	t.Parallel()
-	c := loadConfig(t, harness.Path("tests/load/unlimited.yaml"))
-	if c.GlobalRateLimit != nil {
+
+	unlimited := loadConfig(t, harness.Path("tests/load/unlimited.yaml"))
+
+	if unlimited.GlobalRateLimit != nil {
 		t.Error("there is a global limit")
 	}
-	for _, r := range c.Routes {
-		if n := len(r.RateLimits); n > 0 {
-			t.Errorf("%s has %d limits", r.Path, n)
+	for _, route := range unlimited.Routes {
+		if n := len(route.RateLimits); n > 0 {
+			t.Errorf("%s has %d limits", route.Path, n)
 		}
 	}
 }
