@@ -59,6 +59,7 @@ func outputMatches(got, want string) bool {
 	return regexp.MustCompile("^" + pattern.String() + "$").MatchString(collapseSpace(got))
 }
 
+// collapseSpace removes empty lines and indentation, and leaves one space between words.
 func collapseSpace(text string) string {
 	var out strings.Builder
 	for line := range strings.Lines(text) {
@@ -69,8 +70,12 @@ func collapseSpace(text string) string {
 	return out.String()
 }
 
+// A block with a title is a file, and an sh block has commands. A text block is their output only if it follows
+// directly.
 func TestParseSteps(t *testing.T) {
 	t.Parallel()
+
+	// A raw string cannot contain backticks, so ~ stands for a fence.
 	page := strings.ReplaceAll(`~yaml title="a.yaml"
 a: 1
 ~
@@ -90,6 +95,7 @@ This is not its output:
 b
 ~
 `, "~", "```")
+
 	want := []step{
 		{line: 1, file: "a.yaml", text: "a: 1\n"},
 		{line: 5, text: "cat a.yaml\n", output: "a: 1\n", retry: true},
@@ -102,23 +108,27 @@ b
 
 func TestOutputMatches(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
-		name, got, want string
-		matches         bool
+
+	tests := []struct {
+		name      string
+		printed   string // by the commands
+		shown     string // on the page
+		wantMatch bool
 	}{
-		{"white space", "   3  200\r\n\r\nok", "3 200\nok\n", true},
-		{"other text", "429\n", "200\n", false},
-		{"extra line at the end", "200\n429\n", "200\n", false},
-		{"extra line at the start", "429\n200\n", "200\n", false},
-		{"no output", "", "200\n", false},
-		{"dots are literal", "abc\n", "a.c\n", false},
-		{"wildcard within a line", "id: 17,\n", "id: …,\n", true},
-		{"wildcard ends with its line", "id: 17\nerror\n", "id: …\n", false},
-		{"wildcard for lines", "a\nb\nc\nd\n", "a\n…\nd\n…\n", true},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			if got := outputMatches(c.got, c.want); got != c.matches {
-				t.Errorf("outputMatches(%q, %q) = %t", c.got, c.want, got)
+		{name: "white space", printed: "   3  200\r\n\r\nok", shown: "3 200\nok\n", wantMatch: true},
+		{name: "other text", printed: "429\n", shown: "200\n", wantMatch: false},
+		{name: "extra line at the end", printed: "200\n429\n", shown: "200\n", wantMatch: false},
+		{name: "extra line at the start", printed: "429\n200\n", shown: "200\n", wantMatch: false},
+		{name: "no output", printed: "", shown: "200\n", wantMatch: false},
+		{name: "dots are literal", printed: "abc\n", shown: "a.c\n", wantMatch: false},
+		{name: "wildcard within a line", printed: "id: 17,\n", shown: "id: …,\n", wantMatch: true},
+		{name: "wildcard ends with its line", printed: "id: 17\nerror\n", shown: "id: …\n", wantMatch: false},
+		{name: "wildcard for lines", printed: "a\nb\nc\nd\n", shown: "a\n…\nd\n…\n", wantMatch: true},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			if got := outputMatches(test.printed, test.shown); got != test.wantMatch {
+				t.Errorf("outputMatches(%q, %q) = %t, want %t", test.printed, test.shown, got, test.wantMatch)
 			}
 		})
 	}

@@ -11,14 +11,16 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// [TestGuides] finds sh blocks by itself. A block without a language needs another suite, which must at least read the
-// page.
+// No page has commands that no test runs. [TestGuides] finds sh blocks by itself. A block without a language needs
+// another suite, so some test file must at least name its page.
 func TestDocumentedCommandsAreTested(t *testing.T) {
 	t.Parallel()
+
 	var tests strings.Builder
 	for _, source := range files(t, "_test.go") {
 		tests.WriteString(source)
 	}
+
 	for page := range pages(t) {
 		blocks := harness.CommandBlocks(t, harness.Path(page), "")
 		if len(blocks) > 0 && !strings.Contains(tests.String(), page) {
@@ -30,9 +32,12 @@ func TestDocumentedCommandsAreTested(t *testing.T) {
 // The documentation names only targets and variables that the Makefile has.
 func TestDocumentedMakeTargetsExist(t *testing.T) {
 	t.Parallel()
+
 	makefile := read(t, "Makefile")
+
 	for _, command := range commandsInText(t, "make ") {
 		for _, word := range strings.Fields(command)[1:] {
+			// A word is a target, as in "test:", or sets a variable, as in "VERSION ?=".
 			definition := "(?m)^" + word + ":"
 			if variable, _, found := strings.Cut(word, "="); found {
 				definition = "(?m)^" + variable + ` *\?=`
@@ -47,28 +52,36 @@ func TestDocumentedMakeTargetsExist(t *testing.T) {
 // The documentation names only tests and benchmarks that exist.
 func TestDocumentedGoTestsExist(t *testing.T) {
 	t.Parallel()
-	selected := regexp.MustCompile(`-(?:run|bench) '?(\w[\w|]*)`)
+
+	selectedNames := regexp.MustCompile(`-(?:run|bench) '?(\w[\w|]*)`)
 	for _, command := range commandsInText(t, "go test ") {
-		match := selected.FindStringSubmatch(command)
+		match := selectedNames.FindStringSubmatch(command)
 		if match == nil {
 			continue // all tests of the package
 		}
-		module := "."
-		if strings.Contains(command, "-C tests/system ") {
-			module = "tests/system"
-		}
-		source := ""
-		dir := harness.Path(filepath.Join(module, regexp.MustCompile(`\./\S+`).FindString(command)))
-		files, _ := filepath.Glob(filepath.Join(dir, "*_test.go"))
-		for _, file := range files {
-			source += string(testutil.Must(os.ReadFile(file)))
-		}
+
+		source := readTestsOfPackage(command)
 		for _, name := range strings.Split(match[1], "|") {
 			if !regexp.MustCompile(`(?m)^func \w*` + name).MatchString(source) {
 				t.Errorf("%q: its package has no test %s", command, name)
 			}
 		}
 	}
+}
+
+// readTestsOfPackage returns the text of all test files in the package that a `go test` command names.
+func readTestsOfPackage(command string) string {
+	module := "."
+	if strings.Contains(command, "-C tests/system ") {
+		module = "tests/system"
+	}
+	dir := harness.Path(filepath.Join(module, regexp.MustCompile(`\./\S+`).FindString(command)))
+
+	source := ""
+	for _, file := range testutil.Must(filepath.Glob(filepath.Join(dir, "*_test.go"))) {
+		source += string(testutil.Must(os.ReadFile(file)))
+	}
+	return source
 }
 
 // commandsInText returns the commands in the text of the documentation that start with these words. The changelog may

@@ -24,6 +24,7 @@ func TestFAQ(t *testing.T) {
 		}
 	}
 
+	// The answers name hosts of a real network. The steps start their upstreams on these ports instead.
 	toLoopback := strings.NewReplacer(
 		"app:8080", "127.0.0.1:9001",
 		"sandbox:8080", "127.0.0.1:9002",
@@ -33,7 +34,7 @@ func TestFAQ(t *testing.T) {
 	for question, answer := range answers {
 		config := yamlBlock.FindStringSubmatch(answer)
 		if config == nil {
-			continue
+			continue // an answer without a configuration
 		}
 
 		t.Run(question, func(t *testing.T) {

@@ -26,10 +26,12 @@ func TestGuides(t *testing.T) {
 	binaries := filepath.Dir(harness.RequireRelease(t))
 	harness.Require(t, "commands of the guides",
 		"unshare", "ip", "ss", "bash", "curl", "jq", "openssl", "redis-server", "haproxy")
+
 	for page, text := range pages(t) {
 		if !strings.Contains(text, "```sh\n") {
 			continue
 		}
+
 		t.Run(strings.TrimPrefix(page, "docs/"), func(t *testing.T) {
 			t.Parallel()
 			term := openTerminal(t, binaries)
@@ -51,6 +53,7 @@ type terminal struct {
 	statuses io.Reader
 }
 
+// openTerminal starts a shell that runs until the test ends. binaries is the directory with gateway and echo.
 func openTerminal(t *testing.T, binaries string) *terminal {
 	t.Helper()
 	term := &terminal{dir: t.TempDir(), scripts: t.TempDir()}
@@ -62,12 +65,15 @@ func openTerminal(t *testing.T, binaries string) *terminal {
 	); err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), guideTimeout)
 	t.Cleanup(cancel)
 	cmd := exec.CommandContext(ctx, "unshare", "--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc",
 		"bash", "-c", read(t, "tests/system/docs/testdata/reader.sh"))
-	cmd.Dir, cmd.Stderr = term.dir, t.Output()
+	cmd.Dir = term.dir
+	cmd.Stderr = t.Output()
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + term.dir, "LC_ALL=C.UTF-8"}
+
 	input, inErr := cmd.StdinPipe()
 	statuses, outErr := cmd.StdoutPipe()
 	if err := errors.Join(inErr, outErr, cmd.Start()); err != nil {
@@ -100,6 +106,7 @@ func (term *terminal) follow(s step) error {
 	}
 }
 
+// run lets the shell run the commands of a step once, and returns their output and exit status.
 func (term *terminal) run(s step) (output string, status int, err error) {
 	script := filepath.Join(term.scripts, fmt.Sprint("line-", s.line))
 	if err := os.WriteFile(script, []byte(s.text), 0o600); err != nil {
@@ -119,7 +126,11 @@ func (term *terminal) run(s step) (output string, status int, err error) {
 func (term *terminal) save(name, text string) error {
 	path := filepath.Join(term.dir, name)
 	next := filepath.Join(term.scripts, "next")
-	return errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(next, []byte(text), 0o600), os.Rename(next, path))
+	return errors.Join(
+		os.MkdirAll(filepath.Dir(path), 0o700),
+		os.WriteFile(next, []byte(text), 0o600),
+		os.Rename(next, path),
+	)
 }
 
 // logs returns the end of each log file, and of what each step has printed. A server that cannot start says why there.

@@ -74,36 +74,42 @@ func anchors(text string) map[string]bool {
 // Every relative link in the documentation leads to an existing file, and its anchor to a heading.
 func TestDocumentationLinks(t *testing.T) {
 	t.Parallel()
+
 	all := pages(t)
-	count := 0
+	checked := 0
 	for page, text := range all {
-		text = mdCode.ReplaceAllString(mdFences.ReplaceAllString(text, ""), "``")
-		for _, m := range mdLink.FindAllStringSubmatch(text, -1) {
-			link, anchor, _ := strings.Cut(m[1], "#")
-			if strings.Contains(link, "://") || strings.HasPrefix(link, "mailto:") {
+		prose := mdCode.ReplaceAllString(mdFences.ReplaceAllString(text, ""), "``") // code can look like a link
+		for _, match := range mdLink.FindAllStringSubmatch(prose, -1) {
+			link := match[1]
+			path, anchor, _ := strings.Cut(link, "#")
+			if strings.Contains(path, "://") || strings.HasPrefix(path, "mailto:") {
 				continue
 			}
-			count++
-			target := page
-			if link != "" {
-				target = filepath.ToSlash(filepath.Join(filepath.Dir(page), link))
+			checked++
+
+			target := page // of a link that has only an anchor
+			if path != "" {
+				target = filepath.ToSlash(filepath.Join(filepath.Dir(page), path))
 			}
+
 			if _, err := os.Stat(harness.Path(target)); err != nil {
-				t.Errorf("%s links to %s, which does not exist", page, m[1])
+				t.Errorf("%s links to %s, which does not exist", page, link)
 				continue
 			}
 			if anchor != "" && !anchors(all[target])[anchor] {
-				t.Errorf("%s links to %s, but %s has no such heading", page, m[1], target)
+				t.Errorf("%s links to %s, but %s has no such heading", page, link, target)
 			}
 		}
 	}
-	if count < 30 {
-		t.Errorf("found only %d links", count)
+
+	if checked < 30 {
+		t.Errorf("found only %d links, so the pattern for links is broken", checked)
 	}
 }
 
 func TestIndexLinksToEveryPage(t *testing.T) {
 	t.Parallel()
+
 	all := pages(t)
 	for page := range all {
 		name, isDoc := strings.CutPrefix(page, "docs/")
@@ -116,13 +122,17 @@ func TestIndexLinksToEveryPage(t *testing.T) {
 // Error messages, comments and alerts name pages too.
 func TestPagesNamedInCodeExist(t *testing.T) {
 	t.Parallel()
+
 	all := pages(t)
-	named := regexp.MustCompile(`((?:tests/)?docs/[\w/-]+\.md)(?:#([\w-]+))?`)
+	pageAndAnchor := regexp.MustCompile(`((?:tests/)?docs/[\w/-]+\.md)(?:#([\w-]+))?`)
+
 	for _, suffix := range []string{".go", ".yaml", ".yml"} {
-		for file, text := range files(t, suffix) {
-			for _, m := range named.FindAllStringSubmatch(text, -1) {
-				if page, exists := all[m[1]]; !exists || (m[2] != "" && !anchors(page)[m[2]]) {
-					t.Errorf("%s names %s, which does not exist", file, m[0])
+		for file, source := range files(t, suffix) {
+			for _, match := range pageAndAnchor.FindAllStringSubmatch(source, -1) {
+				page, anchor := match[1], match[2]
+				text, exists := all[page]
+				if !exists || (anchor != "" && !anchors(text)[anchor]) {
+					t.Errorf("%s names %s, which does not exist", file, match[0])
 				}
 			}
 		}

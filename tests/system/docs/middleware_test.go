@@ -18,24 +18,32 @@ import (
 func TestMiddlewareGuide(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "middleware guide", "bash", "curl", "jq")
+
 	const guide = "docs/guides/middleware.md"
 	clone := harness.Path(".")
 	commands := harness.CommandBlocks(t, filepath.Join(clone, guide), "Add a middleware")
 	if len(commands) != 2 {
 		t.Fatalf("got %d blocks of commands, want one that starts the gateway and one with requests", len(commands))
 	}
+
+	// Save the files of the guide, with free ports and with the path of this repository.
 	dir := t.TempDir()
 	ports := testutil.Ports(t, 2)
 	gateway := testutil.Loopback(ports[0])
 	upstream := testutil.Loopback(ports[1])
-	adapt := strings.NewReplacer("=../gateway", "="+clone, "127.0.0.1:8080", gateway, "127.0.0.1:9001", upstream,
-		"routes:", fmt.Sprintf("server: {host: 127.0.0.1, port: %d}\nadmin: off\nroutes:", ports[0])).Replace
+	adapt := strings.NewReplacer(
+		"=../gateway", "="+clone,
+		"127.0.0.1:8080", gateway,
+		"127.0.0.1:9001", upstream,
+		"routes:", fmt.Sprintf("server: {host: 127.0.0.1, port: %d}\nadmin: off\nroutes:", ports[0]),
+	).Replace
 	for _, s := range parseSteps(read(t, guide)) {
 		if err := os.WriteFile(filepath.Join(dir, s.file), []byte(adapt(s.text)), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 
+	// The first block builds and starts the servers, and the second one sends requests.
 	runScript(t, dir, adapt(commands[0]))
 	harness.WaitForServer(t, upstream)
 	harness.WaitForServer(t, gateway)
@@ -44,12 +52,14 @@ func TestMiddlewareGuide(t *testing.T) {
 		t.Errorf("the guide does not show what its requests print:\n%s", output)
 	}
 
+	// A second header must not get past the middleware of the guide.
 	const twoTenants = "GET /orders/1 HTTP/1.1\r\nHost: a\r\nX-Tenant: acme\r\nX-Tenant: forged\r\n\r\n"
 	resp := harness.RequestRaw(t, gateway, twoTenants)
 	if !strings.Contains(resp.Body, `"X-Tenant":["acme"]`) {
 		t.Errorf("the upstream got %s, want only the tenant that the middleware has checked", resp.Body)
 	}
 
+	// The check of a configuration names the middleware that the binary has.
 	output = runScript(t, dir, "sed s/tenant/tennant/ config.yaml >typo.yaml; ! ./my-gateway check typo.yaml")
 	if want := `must be a middleware in this binary (tenant), got "tennant"`; !strings.Contains(output, want) {
 		t.Errorf("got %q for a misspelled middleware, want %q", output, want)
@@ -59,7 +69,8 @@ func TestMiddlewareGuide(t *testing.T) {
 	runScript(t, dir, fmt.Sprintf("cp -r %q example && go list -deps -test ./example", clone+"/cmd/custom-gateway"))
 }
 
-// The two files of the guide are laid over this repository, which stays unchanged.
+// With the two Go files of the guide, the gateway compiles and accepts a configuration that uses their middleware. An
+// overlay adds the files, so that this repository stays unchanged.
 func TestMiddlewareInsideTheRepository(t *testing.T) {
 	t.Parallel()
 
@@ -84,7 +95,8 @@ func TestMiddlewareInsideTheRepository(t *testing.T) {
 		}
 	}
 
-	runScript(t, clone, fmt.Sprintf("go run -overlay %q ./cmd/gateway check %q", dir+"/overlay.json", dir+"/config.yaml"))
+	check := fmt.Sprintf("go run -overlay %q ./cmd/gateway check %q", dir+"/overlay.json", dir+"/config.yaml")
+	runScript(t, clone, check)
 }
 
 // runScript returns the output of commands that must succeed. Their background jobs run until the test ends.

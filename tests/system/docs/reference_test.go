@@ -14,12 +14,15 @@ import (
 // The other references need more than the source, and are checked by TestSchemaIsCurrent (configuration),
 // TestDocumentationAndHelp (command line), TestReferenceOfLogs and TestMetricsAreDocumented.
 
+// errors.md lists the status and the code of every error in the order of the source, and its example is a real body.
 func TestReferenceOfErrors(t *testing.T) {
 	t.Parallel()
+
 	var actual []string
 	for _, p := range problem.All() {
 		actual = append(actual, fmt.Sprintf("%d %s", p.Status, p.Code))
 	}
+
 	page := read(t, "docs/reference/errors.md")
 	checkReference(t, firstColumn(page), actual)
 	if example := string(problem.RateLimited.Body("abc123")); !strings.Contains(page, example) {
@@ -27,24 +30,32 @@ func TestReferenceOfErrors(t *testing.T) {
 	}
 }
 
-// Package admin derives the roles in the OpenAPI document from the handlers.
+// admin-api.md lists every operation of the OpenAPI document with the role that it needs. Package admin derives the
+// roles in that document from the handlers.
 func TestReferenceOfAdminAPI(t *testing.T) {
 	t.Parallel()
+
 	var api struct{ Paths map[string]map[string]any }
 	if err := json.Unmarshal([]byte(read(t, "node/admin/openapi.json")), &api); err != nil {
 		t.Fatal(err)
 	}
+
+	// Write each operation like the start of its row in the page: | `GET /cluster` | viewer
 	var actual []string
 	for path, item := range api.Paths {
 		for method, value := range item {
-			if operation, ok := value.(map[string]any); ok {
-				actual = append(actual, fmt.Sprintf("| `%s %s` | %s", strings.ToUpper(method), path, operation["x-role"]))
+			if operation, ok := value.(map[string]any); ok { // a path also has a list of parameters
+				row := fmt.Sprintf("| `%s %s` | %s", strings.ToUpper(method), path, operation["x-role"])
+				actual = append(actual, row)
 			}
 		}
 	}
-	documented := regexp.MustCompile("(?m)^\\| `[^|]+\\| \\w+").FindAllString(read(t, "docs/reference/admin-api.md"), -1)
-	slices.Sort(documented)
 	slices.Sort(actual)
+
+	startOfRow := regexp.MustCompile("(?m)^\\| `[^|]+\\| \\w+")
+	documented := startOfRow.FindAllString(read(t, "docs/reference/admin-api.md"), -1)
+	slices.Sort(documented)
+
 	checkReference(t, documented, actual)
 }
 
