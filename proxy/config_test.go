@@ -187,7 +187,8 @@ func TestUpstreamConfigReportsAllProblems(t *testing.T) {
 	if err == nil {
 		t.Fatal("got no error")
 	}
-	// The user in the URL is one problem. The others are seven settings for which the zero value is not allowed.
+	// The user in the URL is one problem. Seven settings must not be empty or 0: balance, hash_by, timeout_ms,
+	// idle_timeout_ms, and failures, window_ms and open_ms of the breaker.
 	if problems := strings.Split(err.Error(), "\n"); len(problems) != 8 {
 		t.Errorf("got %q, want eight problems", problems)
 	}

@@ -42,7 +42,7 @@ func TestHopByHopHeadersOfARequestAreDropped(t *testing.T) {
 		})
 	}
 
-	f("Connection", "Connection: keep-alive, X-Hop", "X-Hop: 1")
+	f("Connection", "Connection: keep-alive, X-Hop", "X-Hop: 1") // removing X-Hop is the job of node/server
 	f("Keep-Alive", "Keep-Alive: timeout=5")
 	f("Proxy-Connection", "Proxy-Connection: keep-alive")
 	f("Proxy-Authorization", "Proxy-Authorization: Basic eA==")

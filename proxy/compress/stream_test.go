@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// The numbers from 1 to 3000 repeat no long string, but have few different characters. A compression level that only
-// looks for repetitions would leave them as large as they are.
+// The numbers from 1 to 3000 repeat no long string, but have few different characters. Both encoders must save a third
+// even so, which takes more than a search for repetitions.
 func TestTextWithoutRepetitionsIsCompressed(t *testing.T) {
 	var text []byte
 	for i := 1; i <= 3000; i++ {

@@ -20,7 +20,9 @@ import (
 func TestLocalhostHasBothFamilies(t *testing.T) {
 	t.Parallel()
 	ips, err := resolveHost(t.Context(), "localhost")
-	used, others := splitFamilies(ips, false)
+	const preferIPv6 = false
+	used, others := splitFamilies(ips, preferIPv6)
+
 	if err != nil || len(used) == 0 || !slices.Contains(others, netip.IPv6Loopback()) {
 		t.Errorf("got %v, %v, want 127.0.0.1 and ::1", ips, err)
 	}

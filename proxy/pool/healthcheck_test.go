@@ -160,6 +160,7 @@ func TestHTTP2HealthCheckClosesItsConnectionAtItsTimeout(t *testing.T) {
 	}
 }
 
+// A body of unknown length is read to its end, so that the server sees a normal close. A large one is not.
 func TestHealthCheckReadsAStreamedBody(t *testing.T) {
 	t.Parallel()
 	checkErr, connErr := checkRawServer(t, rawCheck{timeoutMS: 60_000, response: "HTTP/1.0 200 OK\r\n\r\nok"})
@@ -172,12 +173,14 @@ func TestHealthCheckReadsAStreamedBody(t *testing.T) {
 		t.Error("a body without its last chunk passes the check")
 	}
 
+	// This body is incomplete too, since its chunk announces 1 MiB. But the check stops reading before it can notice.
 	large := chunked + "fffff\r\n" + strings.Repeat("a", 100_000)
 	if err, _ := checkRawServer(t, rawCheck{timeoutMS: 60_000, response: large}); err != nil {
 		t.Errorf("got %v, want that only the beginning of a large body is read", err)
 	}
 }
 
+// The server never responds. The error must tell an operator which setting to raise.
 func TestHealthCheckNamesItsTimeout(t *testing.T) {
 	t.Parallel()
 	for _, isHTTP2 := range []bool{false, true} {

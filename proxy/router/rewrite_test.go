@@ -23,9 +23,9 @@ func TestRewrite(t *testing.T) {
 			t.Helper()
 			rewrite, err := NewRewrite(test.pattern, test.template)
 			if err != nil {
-				t.Errorf("%s to %s: %v", test.pattern, test.template, err)
-				return
+				t.Fatalf("%s to %s: %v", test.pattern, test.template, err)
 			}
+
 			if got := rewrite.Apply(test.path); got != test.want {
 				t.Errorf("%s to %s: %s becomes %s, want %s", test.pattern, test.template, test.path, got, test.want)
 			}
@@ -39,6 +39,7 @@ func TestRewrite(t *testing.T) {
 	f(testCase{pattern: "/users/*", template: "/*", path: "/users", want: "/"})
 	f(testCase{pattern: "/*", template: "/v2/*", path: "/", want: "/v2/"})
 	f(testCase{pattern: "/*", template: "/v2/*", path: "/a/b", want: "/v2/a/b"})
+
 	f(testCase{
 		pattern:  "/users/:id/orders/:order",
 		template: "/orders/:order/of/:id",

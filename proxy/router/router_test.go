@@ -253,7 +253,7 @@ func TestInvalidOrConflictingRoutesAreRejected(t *testing.T) {
 	f(`routes[0].hosts[1]: must appear once, got "A" again`, Match{Paths: paths("/a"), Hosts: []string{"a", "A"}})
 }
 
-// A template writes a pattern as OpenAPI does. A * without a name is named after its position.
+// A template writes a pattern as OpenAPI does. An inner * gets the first free name of part1, part2 and so on.
 func TestTemplate(t *testing.T) {
 	t.Parallel()
 

@@ -12,6 +12,7 @@ type hostWithPort string
 
 func (h hostWithPort) Value(reqvalue.Name) string { return string(h) }
 
+// The client has asked for shop:8080. {host} includes that port, unless the template continues the host or has a port.
 func TestTextAfterHostReplacesThePort(t *testing.T) {
 	t.Parallel()
 	for template, want := range map[string]string{

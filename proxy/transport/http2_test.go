@@ -89,6 +89,8 @@ func TestSingleUseHTTP2ConnectionEndsWithReset(t *testing.T) {
 	}
 }
 
+// A 503 for a retry ends the lifetime of its connection at once. After a normal close, each such connection would keep
+// a local port in TIME_WAIT.
 func TestFailedConnectionEndsWithReset(t *testing.T) {
 	t.Parallel()
 	for name, newTransport := range map[string]func(Options) Transport{"HTTP1": NewHTTP1, "HTTP2": NewHTTP2} {
@@ -113,7 +115,8 @@ func TestFailedConnectionEndsWithReset(t *testing.T) {
 	}
 }
 
-// The upstream may still be reading an upload that it has accepted.
+// A failed connection usually ends with a reset. But that would discard an upload that the upstream has accepted and
+// is still reading.
 func TestFailedConnectionIsNotResetAfterAnUpload(t *testing.T) {
 	t.Parallel()
 	options, ended := startServer(t, func(_ http.ResponseWriter, r *http.Request) {
