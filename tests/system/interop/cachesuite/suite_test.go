@@ -27,21 +27,25 @@ var (
 func TestPublicSuite(t *testing.T) {
 	checkout := os.Getenv("CACHE_TESTS")
 	if checkout == "" {
-		harness.NotRun(t, "the public tests for HTTP caches", "CACHE_TESTS does not name a checkout of github.com/http-tests/cache-tests")
+		harness.NotRun(t, "the public tests for HTTP caches",
+			"CACHE_TESTS does not name a checkout of github.com/http-tests/cache-tests")
 	}
 	harness.Require(t, "the public tests for HTTP caches", "node")
+
 	s := suite{checkout: checkout}
 	kinds := s.kinds(t)
 	results := s.run(t)
 
 	t.Log(summary(kinds, results))
+
 	expected := strings.Fields(read(t, passedFile))
-	reasons := read(t, page)
 	for _, id := range expected {
 		if !results[id].passed {
 			t.Errorf("%s does not pass any more: %s", id, results[id].reason)
 		}
 	}
+
+	reasons := read(t, page)
 	for _, id := range slices.Sorted(maps.Keys(kinds)) {
 		switch {
 		case slices.Contains(expected, id):
@@ -95,7 +99,9 @@ func (s suite) run(t *testing.T) map[string]result {
 	t.Helper()
 	port := testutil.Ports(t, 1)[0]
 	server := s.command(t, []string{
-		"npm_config_protocol=http", fmt.Sprint("npm_config_port=", port), "npm_config_pidfile=" + filepath.Join(t.TempDir(), "pid"),
+		"npm_config_protocol=http",
+		fmt.Sprint("npm_config_port=", port),
+		"npm_config_pidfile=" + filepath.Join(t.TempDir(), "pid"),
 	}, "test-engine/server/server.mjs")
 	harness.StartServer(t, server)
 	harness.WaitForServer(t, testutil.Loopback(port))

@@ -73,7 +73,8 @@ func startPebble(t *testing.T, httpPort, tlsPort int, lifetime time.Duration) *p
 // setLifetime sets how long the next certificates are valid. Accounts and orders are kept, but not nonces, so a
 // client has to repeat its next request.
 func (p *pebbleServer) setLifetime(lifetime time.Duration) {
-	authority := ca.New(silent, p.store, "", "ecdsa", 0, 1, map[string]ca.Profile{"default": {ValidityPeriod: uint64(lifetime.Seconds())}})
+	profiles := map[string]ca.Profile{"default": {ValidityPeriod: uint64(lifetime.Seconds())}}
+	authority := ca.New(silent, p.store, "", "ecdsa", 0, 1, profiles)
 	frontend := wfe.New(silent, p.store, p.validator, authority, []string{"pebble"}, false, false, 1, 1)
 	p.handler.Store(frontend.Handler())
 }
@@ -123,34 +124,48 @@ type acmeCluster struct {
 	start  func(port, httpPort int) // starts another node
 }
 
+// acmeOptions say how the nodes get their certificates.
+type acmeOptions struct {
+	overHTTP bool          // the challenge is HTTP-01; otherwise it is TLS-ALPN-01
+	lifetime time.Duration // of the certificates
+}
+
 // startACMECluster starts the nodes behind a load balancer, which sends each challenge to a different node.
-func startACMECluster(t *testing.T, overHTTP bool, lifetime time.Duration) *acmeCluster {
+func startACMECluster(t *testing.T, options acmeOptions) *acmeCluster {
 	t.Helper()
 	ports := testutil.Ports(t, 8)
 	tlsAddrs := testutil.Addresses(ports[:3])
 	httpAddrs := testutil.Addresses(ports[3:6])
-	if overHTTP {
+	if options.overHTTP {
 		balance(t, ports[6], httpAddrs)
 	} else {
 		balance(t, ports[7], tlsAddrs)
 	}
-	pebble := startPebble(t, ports[6], ports[7], lifetime)
+	pebble := startPebble(t, ports[6], ports[7], options.lifetime)
+
 	c := &acmeCluster{pebble: pebble, redis: harness.StartRedis(t)}
 	config := harness.Config{
-		Redis:  c.redis.Addr,
-		Bind:   "127.0.0.1:0",
-		Routes: []string{`path: "/a", respond: {status: 200}`},
+		Redis: c.redis.Addr,
+		Bind:  "127.0.0.1:0",
+		Sections: `
+routes:
+  - path: /a
+    respond: {status: 200}
+`,
 	}
 	c.start = func(port, httpPort int) {
 		t.Helper()
-		config.Port, config.AdminPort = port, testutil.Ports(t, 1)[0]
-		config.Server = fmt.Sprintf("drain_delay_ms: 0, tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q}}, http_port: %s",
+		config.Port = port
+		config.AdminPort = testutil.Ports(t, 1)[0]
+		config.Server = fmt.Sprintf(
+			"drain_delay_ms: 0, tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q}}, http_port: %s",
 			domain, pebble.URL+wfe.DirectoryPath, pebble.caFile, portOrNone(httpPort))
 		c.nodes = append(c.nodes, harness.Start(t, config.YAML()))
 		config.Join = c.nodes[0].Cluster().Own().Address
 	}
+
 	for i, httpPort := range ports[3:6] {
-		if !overHTTP {
+		if !options.overHTTP {
 			httpPort = 0
 		}
 		c.start(ports[i], httpPort)
@@ -198,17 +213,21 @@ func (c *acmeCluster) waitForSerial(t *testing.T, before string) (serial string)
 // it without the certificate authority and without Redis.
 func TestCertificatesFromACME(t *testing.T) {
 	t.Parallel()
-	c := startACMECluster(t, false, 24*time.Hour)
+	c := startACMECluster(t, acmeOptions{lifetime: 24 * time.Hour})
 	first := c.waitForSerial(t, "")
 
 	// Health checks name no domain.
-	if conn, err := tls.Dial("tcp", c.nodes[0].Addr, &tls.Config{InsecureSkipVerify: true}); err != nil || conn.Close() != nil {
+	conn, err := tls.Dial("tcp", c.nodes[0].Addr, &tls.Config{InsecureSkipVerify: true})
+	if err != nil || conn.Close() != nil {
 		t.Errorf("without a domain: %v", err)
 	}
 
 	c.pebble.Close()
-	c.start(0, 0)
-	testutil.Eventually(t, "a node that starts without the authority has the certificate, too", func() bool { return c.serial(t) == first })
+	c.start(0, 0) // on any free port, and without one for HTTP
+	testutil.Eventually(t, "a node that starts without the authority has the certificate, too", func() bool {
+		return c.serial(t) == first
+	})
+
 	c.redis.Stop()
 	if got := c.serial(t); got != first {
 		t.Errorf("without Redis: got the certificate %q, want %s", got, first)
@@ -220,8 +239,9 @@ func TestCertificatesAreRenewed(t *testing.T) {
 	t.Parallel()
 	// Nodes check their certificates every ten seconds. This one is due at the first check, so that all nodes have the
 	// next one after the second, even if the order is slow. The next one is not renewed again.
-	c := startACMECluster(t, true, 12*time.Second)
+	c := startACMECluster(t, acmeOptions{overHTTP: true, lifetime: 12 * time.Second})
 	first := c.waitForSerial(t, "")
+
 	c.pebble.setLifetime(24 * time.Hour)
 	c.waitForSerial(t, first)
 }

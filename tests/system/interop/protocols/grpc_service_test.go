@@ -25,6 +25,7 @@ type pod struct {
 	conns atomic.Int32
 }
 
+// startPod starts a server that pings its clients every second, so that its connections never look dead.
 func startPod(t *testing.T) *pod {
 	t.Helper()
 	p := &pod{}
@@ -60,13 +61,20 @@ func startService(t *testing.T, first *pod, server string) (*harness.Relay, test
 	t.Helper()
 	service := harness.StartRelay(t, first.addr)
 	gateway := harness.Start(t, harness.Config{
-		Routes: []string{`path: "/*", upstream: "h2c://` + service.Addr + `", connections: {idle_timeout_ms: 60000}`},
-		Server: server,
+		Server:   server,
+		Upstream: "h2c://" + service.Addr,
+		Sections: `
+routes:
+  - path: /*
+    upstream: ${UPSTREAM}
+    connections: {idle_timeout_ms: 60000}
+`,
 	}.YAML())
-	return service, testpb.NewTestServiceClient(connect(t, gateway.Addr, false))
+	return service, testpb.NewTestServiceClient(connect(t, gateway.Addr))
 }
 
-// The client's own connection ends every few seconds meanwhile.
+// Within a minute after the upstream's address has moved to another pod, new calls go there, while an open stream stays
+// on the old pod. No call fails, although the client's own connection ends every few seconds meanwhile.
 func TestGRPCCallsFollowAnAddress(t *testing.T) {
 	t.Parallel()
 	old := startPod(t)
@@ -111,6 +119,7 @@ func TestGRPCCallsFollowAnAddress(t *testing.T) {
 	testutil.Eventually(t, "the old pod has no connection", func() bool { return old.conns.Load() == 0 })
 }
 
+// A server that answers pings but no calls must not keep getting them after its address has moved to another pod.
 func TestHangingGRPCServerIsLeft(t *testing.T) {
 	t.Parallel()
 	old := startPod(t)
@@ -131,7 +140,7 @@ func TestHangingGRPCServerIsLeft(t *testing.T) {
 	testutil.Eventually(t, "a call is served", func() bool { return call(3*time.Second) == nil })
 
 	// The second call can arrive before the gateway has learned that the client has given up the first.
-	if hung := old.calls.Load() - 1; hung > 2 {
+	if hung := old.calls.Load() - 1; hung > 2 { // without the call that was served at the start
 		t.Errorf("%d calls went to the pod that hangs, want at most 2", hung)
 	}
 }

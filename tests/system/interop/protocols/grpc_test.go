@@ -46,12 +46,14 @@ func startServer(t *testing.T, options ...grpc.ServerOption) string {
 	return port.Addr().String()
 }
 
-func connect(t *testing.T, addr string, secure bool) *grpc.ClientConn {
+// connect returns a connection without TLS, which is closed with the test.
+func connect(t *testing.T, addr string) *grpc.ClientConn {
 	t.Helper()
-	creds := insecure.NewCredentials()
-	if secure {
-		creds = credentials.NewTLS(&tls.Config{InsecureSkipVerify: true})
-	}
+	return connectWith(t, addr, insecure.NewCredentials())
+}
+
+func connectWith(t *testing.T, addr string, creds credentials.TransportCredentials) *grpc.ClientConn {
+	t.Helper()
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(creds))
 	if err != nil {
 		t.Fatal(err)
@@ -70,18 +72,28 @@ func TestGRPCInterop(t *testing.T) {
 	}
 	clear := startServer(t)
 	secure := startServer(t, grpc.Creds(creds))
-	gateway := harness.Start(t, harness.Config{
-		Routes: []string{fmt.Sprintf(`path: "/*", upstream: "h2c://%s"`, clear)},
-		More:   "defaults: {max_body_bytes: 272000}", // for each message; the largest is a little smaller
-	}.YAML())
+
+	gateway := harness.Start(t, harness.Config{Upstream: "h2c://" + clear, Sections: `
+defaults: {max_body_bytes: 272000} # for each message; the largest is a little smaller
+routes:
+  - path: /*
+    upstream: ${UPSTREAM}
+`}.YAML())
 	secureGateway := harness.Start(t, harness.Config{
-		Routes: []string{fmt.Sprintf(`path: "/*", upstream: "h2://%s", upstream_tls: {ca_file: %q}`, secure, certFile)},
-		Server: fmt.Sprintf("drain_delay_ms: 0, tls: {cert_file: %q, key_file: %q}", certFile, keyFile),
+		Server:   fmt.Sprintf("drain_delay_ms: 0, tls: {cert_file: %q, key_file: %q}", certFile, keyFile),
+		Upstream: "h2://" + secure,
+		Sections: `
+routes:
+  - path: /*
+    upstream: ${UPSTREAM}
+    upstream_tls: {ca_file: "` + certFile + `"}
+`,
 	}.YAML())
+
 	for name, conn := range map[string]*grpc.ClientConn{
-		"direct":     connect(t, clear, false),
-		"clear text": connect(t, gateway.Addr, false),
-		"TLS":        connect(t, secureGateway.Addr, true),
+		"direct":     connect(t, clear),
+		"clear text": connect(t, gateway.Addr),
+		"TLS":        connectWith(t, secureGateway.Addr, credentials.NewTLS(&tls.Config{InsecureSkipVerify: true})),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -90,6 +102,7 @@ func TestGRPCInterop(t *testing.T) {
 	}
 }
 
+// runCases runs the interoperability cases of grpc-go and a health check, each as a subtest.
 func runCases(t *testing.T, conn *grpc.ClientConn) {
 	t.Helper()
 	client := testpb.NewTestServiceClient(conn)
@@ -125,18 +138,26 @@ func runCases(t *testing.T, conn *grpc.ClientConn) {
 // The gateway's own errors are statuses that gRPC clients understand. Logs and metrics have the matching HTTP status.
 func TestGRPCErrors(t *testing.T) {
 	t.Parallel()
-	upstream := startServer(t)
-	gateway := harness.Start(t, harness.Config{
-		Routes: []string{
-			`path: "/grpc.testing.TestService/EmptyCall", upstream: "h2c://` + upstream + `", rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}`,
-			`path: "/grpc.testing.TestService/UnaryCall", upstream: "h2c://` + upstream + `", auth_required: true`,
-			`path: "/grpc.testing.TestService/StreamingOutputCall", upstream: "h2c://127.0.0.1:1", breaker: {failures: 1}`,
-			`path: "/grpc.testing.TestService/FullDuplexCall", upstream: "h2c://` + upstream + `", timeout_ms: 100`,
-		},
-		More: "log: {access: all}",
-	}.YAML())
-	client := testpb.NewTestServiceClient(connect(t, gateway.Addr, false))
+	gateway := harness.Start(t, harness.Config{Upstream: "h2c://" + startServer(t), Sections: `
+log: {access: all}
+routes:
+  - path: /grpc.testing.TestService/EmptyCall
+    upstream: ${UPSTREAM}
+    rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}
+  - path: /grpc.testing.TestService/UnaryCall
+    upstream: ${UPSTREAM}
+    auth_required: true
+  - path: /grpc.testing.TestService/StreamingOutputCall
+    upstream: h2c://127.0.0.1:1
+    breaker: {failures: 1}
+  - path: /grpc.testing.TestService/FullDuplexCall
+    upstream: ${UPSTREAM}
+    timeout_ms: 100
+`}.YAML())
+	client := testpb.NewTestServiceClient(connect(t, gateway.Addr))
 	ctx := t.Context()
+
+	// expect checks the gRPC status of a call, and waits for the HTTP status in the access log.
 	expect := func(want codes.Code, httpStatus int, err error) *status.Status {
 		t.Helper()
 		got := status.Convert(err)
@@ -148,6 +169,8 @@ func TestGRPCErrors(t *testing.T) {
 		})
 		return got
 	}
+
+	// After the burst of 2, the rate limit rejects a call and says how long to wait.
 	for range 2 {
 		_, err := client.EmptyCall(ctx, &testpb.Empty{})
 		expect(codes.OK, 200, err)
@@ -157,41 +180,63 @@ func TestGRPCErrors(t *testing.T) {
 	if len(limited.Details()) != 1 {
 		t.Fatalf("got the details %v, want the time to wait", limited.Details())
 	}
-	if info, ok := limited.Details()[0].(*errdetails.RetryInfo); !ok || info.GetRetryDelay().AsDuration() < time.Minute {
+	info, ok := limited.Details()[0].(*errdetails.RetryInfo)
+	if !ok || info.GetRetryDelay().AsDuration() < time.Minute {
 		t.Errorf("got the details %v, want the time to wait", limited.Details())
 	}
+
+	// A call needs a token.
 	_, err = client.UnaryCall(ctx, &testpb.SimpleRequest{})
 	expect(codes.Unauthenticated, 401, err)
-	_, err = client.UnaryCall(metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+harness.Token(t, "ann")), &testpb.SimpleRequest{})
+	withToken := metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+harness.Token(t, "ann"))
+	_, err = client.UnaryCall(withToken, &testpb.SimpleRequest{})
 	expect(codes.OK, 200, err)
-	for _, httpStatus := range []int{502, 503} { // then the breaker is open
+
+	// The first call cannot reach its upstream, and the second finds the breaker open.
+	for _, httpStatus := range []int{502, 503} {
 		stream, err := client.StreamingOutputCall(ctx, &testpb.StreamingOutputCallRequest{})
 		if err == nil {
 			_, err = stream.Recv()
 		}
 		expect(codes.Unavailable, httpStatus, err)
 	}
-	stream, err := client.FullDuplexCall(ctx) // the server waits for a message
+
+	// The server waits for a message that never comes, so the route's timeout ends the call.
+	stream, err := client.FullDuplexCall(ctx)
 	if err == nil {
 		_, err = stream.Recv()
 	}
 	expect(codes.DeadlineExceeded, 504, err)
 }
 
-// The test upstream sends each message back.
+// The echo upstream sends each gRPC message back, to a Go client and to the grpcurl commands of the guide.
 func TestEcho(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
-	gateway := harness.Start(t, harness.Config{Routes: []string{`path: "/*", upstream: "h2c://` + upstream.Addr + `"`}}.YAML())
+	gateway := harness.Start(t, harness.Config{Upstream: "h2c://" + upstream.Addr, Sections: `
+routes:
+  - path: /*
+    upstream: ${UPSTREAM}
+`}.YAML())
+
 	reply := &wrapperspb.StringValue{}
-	err := connect(t, gateway.Addr, false).Invoke(t.Context(), "/echo.Echo/Call", wrapperspb.String("hello"), reply)
+	err := connect(t, gateway.Addr).Invoke(t.Context(), "/echo.Echo/Call", wrapperspb.String("hello"), reply)
 	if err != nil || reply.GetValue() != "hello" {
 		t.Errorf("got %q, %v, want the message", reply.GetValue(), err)
 	}
-	for _, command := range harness.CommandBlocks(t, harness.Path("docs/guides/grpc.md"), "") {
-		command = strings.NewReplacer("127.0.0.1:8080", gateway.Addr, "grpcurl", "go tool grpcurl",
-			"cmd/echo", harness.Path("cmd/echo")).Replace(command)
-		if out, err := exec.Command("sh", "-c", command).CombinedOutput(); err != nil || !strings.Contains(string(out), "hello") {
+
+	commands := harness.CommandBlocks(t, harness.Path("docs/guides/grpc.md"), "")
+	if len(commands) == 0 {
+		t.Fatal("the guide has no commands")
+	}
+	adapt := strings.NewReplacer(
+		"127.0.0.1:8080", gateway.Addr,
+		"grpcurl", "go tool grpcurl",
+		"cmd/echo", harness.Path("cmd/echo"))
+	for _, command := range commands {
+		command = adapt.Replace(command)
+		out, err := exec.Command("sh", "-c", command).CombinedOutput()
+		if err != nil || !strings.Contains(string(out), "hello") {
 			t.Errorf("%s: %v\n%s", command, err, out)
 		}
 	}
@@ -200,17 +245,28 @@ func TestEcho(t *testing.T) {
 // The breaker counts an upstream's gRPC status like the matching HTTP status.
 func TestGRPCStatusOpensBreaker(t *testing.T) {
 	t.Parallel()
-	upstream := startServer(t, grpc.UnaryInterceptor(func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {
+	alwaysUnavailable := func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {
 		return nil, status.Error(codes.Unavailable, "of the upstream")
-	}))
-	gateway := harness.Start(t, harness.Config{Routes: []string{`path: "/*", upstream: "h2c://` + upstream + `", breaker: {failures: 3}`}}.YAML())
-	client := testpb.NewTestServiceClient(connect(t, gateway.Addr, false))
+	}
+	upstream := startServer(t, grpc.UnaryInterceptor(alwaysUnavailable))
+	gateway := harness.Start(t, harness.Config{Upstream: "h2c://" + upstream, Sections: `
+routes:
+  - path: /*
+    upstream: ${UPSTREAM}
+    breaker: {failures: 3}
+`}.YAML())
+	client := testpb.NewTestServiceClient(connect(t, gateway.Addr))
+
 	var messages []string
 	for range 4 {
 		_, err := client.EmptyCall(t.Context(), &testpb.Empty{})
 		messages = append(messages, status.Convert(err).Message())
 	}
-	if messages[2] != "of the upstream" || !strings.Contains(messages[3], "circuit breaker open") {
-		t.Errorf("got %q, want that the breaker is open after three failures", messages)
+
+	if got := messages[2]; got != "of the upstream" {
+		t.Errorf("the third call: got %q, want the error of the upstream", got)
+	}
+	if got := messages[3]; !strings.Contains(got, "circuit breaker open") {
+		t.Errorf("the fourth call: got %q, want that the breaker is open after three failures", got)
 	}
 }

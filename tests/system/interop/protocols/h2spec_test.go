@@ -21,21 +21,36 @@ const exception = "Sends invalid connection preface"
 
 // The server passes all but one of the h2spec cases in strict mode.
 func TestH2Spec(t *testing.T) {
-	gateway := harness.Start(t, harness.Config{Routes: []string{`path: "/*", respond: {body: "long enough for the cases about flow control"}`}}.YAML())
+	gateway := harness.Start(t, harness.Config{Sections: `
+routes:
+  - path: /*
+    respond: {body: "long enough for the cases about flow control"}
+`}.YAML())
 	host, port, _ := net.SplitHostPort(gateway.Addr)
 	number, _ := strconv.Atoi(port)
-	c := &config.Config{Host: host, Port: number, Path: "/", Timeout: 5 * time.Second, MaxHeaderLen: 4000, Strict: true}
+	options := &config.Config{
+		Host:         host,
+		Port:         number,
+		Path:         "/",
+		Timeout:      5 * time.Second,
+		MaxHeaderLen: 4000,
+		Strict:       true,
+	}
+
 	passed := 0
 	for _, suite := range []*spec.TestGroup{generic.Spec(), http2.Spec(), hpack.Spec()} {
-		suite.Test(c)
+		suite.Test(options)
 		passed += suite.PassedCount
 		reportFailures(t, suite)
 	}
+
+	// The number shows that no case was skipped.
 	if passed != 145 {
 		t.Errorf("%d cases passed, want 145", passed)
 	}
 }
 
+// reportFailures fails the test for each failed case of a group and its subgroups, except for the known exception.
 func reportFailures(t *testing.T, group *spec.TestGroup) {
 	t.Helper()
 	for _, test := range group.Tests {

@@ -36,23 +36,29 @@ func provider(w http.ResponseWriter, r *http.Request) {
 	raw, _ := io.ReadAll(r.Body)
 	body := string(raw)
 	headers := fmt.Sprint(r.Header)
-	if !strings.Contains(body, prompt) || !strings.Contains(headers, "key-of-backup") || strings.Count(headers, "key-of") != 1 {
+	hasOnlyOwnKey := strings.Contains(headers, "key-of-backup") && strings.Count(headers, "key-of") == 1
+	if !strings.Contains(body, prompt) || !hasOnlyOwnKey {
 		http.Error(w, "wrong prompt or keys: "+headers, http.StatusBadRequest)
 		return
 	}
+
 	var whole string
 	var events []string
 	switch r.URL.Path {
 	case "/v1/chat/completions":
 		const counts = `"usage":{"prompt_tokens":49000,"completion_tokens":1000,"total_tokens":50000}`
-		whole = `{"object":"chat.completion","choices":[{"message":{"role":"assistant","content":"Hi"}}],` + counts + `}`
-		events = []string{`data: {"object":"chat.completion.chunk","choices":[{"delta":{"content":"Hi"}}],"usage":null}`}
+		whole = `{"object":"chat.completion","choices":[{"message":{"role":"assistant","content":"Hi"}}],` +
+			counts + `}`
+		events = []string{
+			`data: {"object":"chat.completion.chunk","choices":[{"delta":{"content":"Hi"}}],"usage":null}`,
+		}
 		if strings.Contains(body, `"include_usage":true`) {
 			events = append(events, `data: {"object":"chat.completion.chunk","choices":[],`+counts+`}`)
 		}
 		events = append(events, "data: [DONE]")
 	case "/v1/responses":
-		whole = `{"object":"response","output":[],"usage":{"input_tokens":49000,"output_tokens":1000,"total_tokens":50000}}`
+		whole = `{"object":"response","output":[],` +
+			`"usage":{"input_tokens":49000,"output_tokens":1000,"total_tokens":50000}}`
 		events = []string{
 			"event: response.created\n" + `data: {"type":"response.created","response":{"usage":null}}`,
 			"event: response.completed\n" + `data: {"type":"response.completed","response":` + whole + `}`,
@@ -71,6 +77,7 @@ func provider(w http.ResponseWriter, r *http.Request) {
 		whole = fmt.Sprintf(chunk, usage)
 		events = []string{"data: " + fmt.Sprintf(chunk, 49_001), "data: " + whole}
 	}
+
 	if !strings.Contains(body, `"stream":true`) && r.URL.Query().Get("alt") != "sse" {
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = io.WriteString(w, whole)
@@ -83,13 +90,15 @@ func provider(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// startGuide runs the first example of the guide with a primary that fails, and with the API key of one user.
+// startGuide runs the first example of the guide with a primary that fails, and with the API key of one user, whose
+// budget is 1,000,000 tokens. replacements are pairs of an old and a new text in the example.
 func startGuide(t *testing.T, replacements ...string) *harness.Node {
 	t.Helper()
 	guide, err := os.ReadFile(harness.Path("docs/guides/language-models.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var failures atomic.Int32
 	primary := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
@@ -98,6 +107,7 @@ func startGuide(t *testing.T, replacements ...string) *harness.Node {
 	backup := httptest.NewServer(http.HandlerFunc(provider))
 	t.Cleanup(primary.Close)
 	t.Cleanup(backup.Close)
+
 	replacements = append(replacements, "https://api.openai.com", primary.URL, "https://llm.example.com", backup.URL)
 	example := regexp.MustCompile("(?s)```yaml.*?\n(.*?)```").FindStringSubmatch(string(guide))[1]
 	config := strings.NewReplacer(replacements...).Replace(example) + fmt.Sprintf(`
@@ -106,97 +116,139 @@ admin: {port: 0}
 api_key_auth: {headers: [X-API-Key, X-Goog-Api-Key]}
 api_keys: [{name: ann, hash: "sha256:%x"}]
 `, sha256.Sum256([]byte("key-of-ann")))
-	return harness.Start(t, config, "JWT_SECRET=a-secret-with-more-than-32-characters", "PRIMARY_KEY=key-of-primary", "BACKUP_KEY=key-of-backup")
+	return harness.Start(t, config,
+		"JWT_SECRET=a-secret-with-more-than-32-characters", "PRIMARY_KEY=key-of-primary", "BACKUP_KEY=key-of-backup")
 }
 
-// checkUsed waits until a call has been charged.
-func checkUsed(t *testing.T, n *harness.Node, err error, least, most int) {
+// waitForUsage waits until the user has been charged between least and most tokens in all.
+func waitForUsage(t *testing.T, node *harness.Node, least, most int) {
 	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 	testutil.Eventually(t, fmt.Sprintf("%d to %d tokens are used", least, most), func() bool {
 		var state struct{ Used int }
-		n.AdminRequest("GET", "/limits/tokens?key=key:ann", "").JSON(t, &state)
+		node.AdminRequest("GET", "/limits/tokens?key=key:ann", "").JSON(t, &state)
 		return least <= state.Used && state.Used <= most
 	})
 }
 
-func drain(stream interface {
+// eventStream is a streamed response of the SDKs of OpenAI and Anthropic.
+type eventStream interface {
 	Next() bool
 	Err() error
-},
-) error {
+}
+
+// drain reads a stream to its end.
+func drain(stream eventStream) error {
 	for stream.Next() {
 		continue
 	}
 	return stream.Err()
 }
 
+// The gateway charges the tokens that each kind of OpenAI response reports, until the budget is used up.
 func TestOpenAISDK(t *testing.T) {
 	t.Parallel()
-	n := startGuide(t)
+	node := startGuide(t)
 	ctx := t.Context()
-	client := openai.NewClient(option.WithBaseURL(n.URL("/v1")), option.WithAPIKey("key-of-ann"), option.WithMaxRetries(0))
-	chat := openai.ChatCompletionNewParams{Model: "m", Messages: []openai.ChatCompletionMessageParamUnion{openai.UserMessage(prompt)}}
+	client := openai.NewClient(
+		option.WithBaseURL(node.URL("/v1")), option.WithAPIKey("key-of-ann"), option.WithMaxRetries(0))
+
+	chat := openai.ChatCompletionNewParams{
+		Model:    "m",
+		Messages: []openai.ChatCompletionMessageParamUnion{openai.UserMessage(prompt)},
+	}
 	withUsage := chat
 	withUsage.StreamOptions.IncludeUsage = openai.Bool(true)
-	input := responses.ResponseNewParams{Model: "m", Input: responses.ResponseNewParamsInputUnion{OfString: openai.String(prompt)}}
+	input := responses.ResponseNewParams{
+		Model: "m",
+		Input: responses.ResponseNewParamsInputUnion{OfString: openai.String(prompt)},
+	}
 	calls := []func() error{
 		func() error { _, err := client.Chat.Completions.New(ctx, chat); return err },
 		func() error { return drain(client.Chat.Completions.NewStreaming(ctx, withUsage)) },
 		func() error { _, err := client.Responses.New(ctx, input); return err },
 		func() error { return drain(client.Responses.NewStreaming(ctx, input)) },
 	}
+
+	// 19 calls of 50,000 tokens leave room for one more in the budget of 1,000,000.
 	for i := range 19 {
-		checkUsed(t, n, calls[i%len(calls)](), (i+1)*usage, (i+1)*usage)
+		if err := calls[i%len(calls)](); err != nil {
+			t.Fatalf("call %d: %v", i+1, err)
+		}
+		waitForUsage(t, node, (i+1)*usage, (i+1)*usage)
 	}
-	// The last request hides its usage, and the estimate uses up the budget.
-	checkUsed(t, n, drain(client.Chat.Completions.NewStreaming(ctx, chat)), 1_000_000, 1_000_100)
+
+	// A stream without IncludeUsage hides its usage. The estimate for 200 KB, about 50,000 tokens, uses up the budget.
+	if err := drain(client.Chat.Completions.NewStreaming(ctx, chat)); err != nil {
+		t.Fatal(err)
+	}
+	waitForUsage(t, node, 1_000_000, 1_000_100)
+
 	err := calls[0]()
 	if refusal, ok := errors.AsType[*openai.Error](err); !ok || refusal.StatusCode != http.StatusTooManyRequests {
 		t.Errorf("got %v, want a 429", err)
 	}
 }
 
+// The gateway charges whole and streamed Anthropic messages, including their cached tokens.
 func TestAnthropicSDK(t *testing.T) {
 	t.Parallel()
-	n := startGuide(t, "/v1/*", "/v1/messages", `Authorization: "Bearer `, `X-Api-Key: "`, "1000000", "100000")
+	node := startGuide(t,
+		"/v1/*", "/v1/messages",
+		`Authorization: "Bearer `, `X-Api-Key: "`,
+		"1000000", "100000") // a budget for two messages
 	client := anthropic.NewClient(
-		anthropicoption.WithBaseURL(n.URL("")), anthropicoption.WithAPIKey("key-of-ann"), anthropicoption.WithMaxRetries(0))
+		anthropicoption.WithBaseURL(node.URL("")),
+		anthropicoption.WithAPIKey("key-of-ann"),
+		anthropicoption.WithMaxRetries(0))
 	message := anthropic.MessageNewParams{
 		Model:     "m",
 		MaxTokens: 1000,
 		Messages:  []anthropic.MessageParam{anthropic.NewUserMessage(anthropic.NewTextBlock(prompt))},
 	}
-	_, err := client.Messages.New(t.Context(), message)
-	checkUsed(t, n, err, usage, usage)
-	checkUsed(t, n, drain(client.Messages.NewStreaming(t.Context(), message)), 2*usage, 2*usage)
+
+	if _, err := client.Messages.New(t.Context(), message); err != nil {
+		t.Fatal(err)
+	}
+	waitForUsage(t, node, usage, usage)
+
+	if err := drain(client.Messages.NewStreaming(t.Context(), message)); err != nil {
+		t.Fatal(err)
+	}
+	waitForUsage(t, node, 2*usage, 2*usage)
 
 	// With its default of two retries, the SDK must not sleep until the budget resets.
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	_, err = client.Messages.New(ctx, message, anthropicoption.WithMaxRetries(2))
+	_, err := client.Messages.New(ctx, message, anthropicoption.WithMaxRetries(2))
 	if refusal, ok := errors.AsType[*anthropic.Error](err); !ok || refusal.StatusCode != http.StatusTooManyRequests {
 		t.Errorf("got %v, want a 429", err)
 	}
 }
 
+// The gateway charges whole and streamed Gemini responses. Each chunk has a running total, so only the last counts.
 func TestGeminiSDK(t *testing.T) {
 	t.Parallel()
-	n := startGuide(t, `"/v1/*"`, `["/v1/models/*", "/v1beta/*"]`, `Authorization: "Bearer `, `X-Goog-Api-Key: "`)
+	node := startGuide(t,
+		`"/v1/*"`, `["/v1/models/*", "/v1beta/*"]`,
+		`Authorization: "Bearer `, `X-Goog-Api-Key: "`)
 	client, err := genai.NewClient(t.Context(), &genai.ClientConfig{
 		APIKey:      "key-of-ann",
 		Backend:     genai.BackendGeminiAPI,
-		HTTPOptions: genai.HTTPOptions{BaseURL: n.URL("")},
+		HTTPOptions: genai.HTTPOptions{BaseURL: node.URL("")},
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = client.Models.GenerateContent(t.Context(), "m", genai.Text(prompt), nil)
-	checkUsed(t, n, err, usage, usage)
-	for _, failed := range client.Models.GenerateContentStream(t.Context(), "m", genai.Text(prompt), nil) {
-		err = errors.Join(err, failed)
+
+	if _, err := client.Models.GenerateContent(t.Context(), "m", genai.Text(prompt), nil); err != nil {
+		t.Fatal(err)
 	}
-	checkUsed(t, n, err, 2*usage, 2*usage)
+	waitForUsage(t, node, usage, usage)
+
+	for _, err := range client.Models.GenerateContentStream(t.Context(), "m", genai.Text(prompt), nil) {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	waitForUsage(t, node, 2*usage, 2*usage)
 }
