@@ -65,6 +65,36 @@ func TestOnlyStoredKeysCanBeDeleted(t *testing.T) {
 	}
 }
 
+// A node that has not loaded the keys deletes one by writing a nameDeletion. That must end a leaked key, but not a key
+// that takes its name later.
+func TestDeletionByNameEndsOnlyKeysCreatedUpToItsTime(t *testing.T) {
+	t.Parallel()
+	clock := newClock()
+	deletion := nameDeletion{Name: "shop", At: clock.Now()}
+
+	f := func(name string, createdAt time.Time, wantExists bool) {
+		t.Helper()
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			store := newStore(clock)
+			addKey(t, store, Info{Name: "shop", CreatedAt: createdAt})
+
+			if _, err := store.set(write{key: entryKey(deletionEntry, secretHash{}), value: deletion}); err != nil {
+				t.Fatal(err)
+			}
+
+			if got := store.Has("shop"); got != wantExists {
+				t.Errorf("the key exists: got %v, want %v", got, wantExists)
+			}
+		})
+	}
+
+	const exists, isDeleted = true, false
+	f("created before", deletion.At.Add(-time.Second), isDeleted)
+	f("created at the same time", deletion.At, isDeleted)
+	f("created after", deletion.At.Add(time.Second), exists)
+}
+
 func TestUpdateKeepsFieldsOfLaterReleases(t *testing.T) {
 	t.Parallel()
 	store := newStore(newClock())
@@ -164,6 +194,26 @@ func TestLastUseCountsAllNodes(t *testing.T) {
 	addKey(t, first, Info{Name: "shop", CreatedAt: clock.Now().Add(time.Hour)})
 	if got := lastUse(); !got.IsZero() {
 		t.Errorf("a new key with the same name was used at %v", got)
+	}
+}
+
+// The name of a deleted key can be taken again before the next exchange of uses has dropped its last use.
+func TestNewKeyDoesNotInheritTheLastUseOfItsName(t *testing.T) {
+	t.Parallel()
+	clock := newClock()
+	store := newStore(clock)
+	addKey(t, store, Info{Name: "shop", CreatedAt: clock.Now()})
+	store.RecordUse("shop", clock.Now())
+
+	clock.Advance(time.Second)
+	if _, _, err := store.Delete("shop"); err != nil {
+		t.Fatal(err)
+	}
+	addKey(t, store, Info{Name: "shop", CreatedAt: clock.Now()})
+
+	keys, _ := store.Recent(1)
+	if got := keys[0].LastUsedAt; !got.IsZero() {
+		t.Errorf("got the last use %v, want none", got)
 	}
 }
 
