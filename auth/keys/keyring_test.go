@@ -3,6 +3,8 @@ package keys_test
 import (
 	"bytes"
 	"errors"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"testing"
@@ -10,10 +12,12 @@ import (
 	"time"
 
 	"github.com/golang-jwt/jwt/v5"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestNodeGetsKeysWhenEndpointComesUp(t *testing.T) {
@@ -31,6 +35,30 @@ func TestNodeGetsKeysWhenEndpointComesUp(t *testing.T) {
 		node.expectToken(verifier, "a", nil)
 		node.expectToken(verifier, "b", auth.ErrInvalid)
 	})
+}
+
+// A redirect could lead to a URL without TLS, where an attacker could replace the keys.
+func TestDefaultClientDoesNotFollowRedirects(t *testing.T) {
+	t.Parallel()
+	jwks := testkeys.JWKS(t, keyA(t))
+	elsewhere := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		t.Error("the keyring has followed the redirect")
+		_, _ = w.Write(jwks)
+	}))
+	defer elsewhere.Close()
+	provider := httptest.NewServer(http.RedirectHandler(elsewhere.URL, http.StatusFound))
+	defer provider.Close()
+
+	ring := keys.New(keys.Options{Registerer: prometheus.NewRegistry()}) // without a Client
+	defer ring.Close()
+	node := &testNode{tb: t, ring: ring}
+
+	verifier := node.configure(func(c *auth.Config) { c.JWKSURL = provider.URL })
+	testutil.Eventually(t, "the first fetch ends", func() bool {
+		return node.countFetches("ok")+node.countFetches("failed") > 0
+	})
+
+	node.expectToken(verifier, "a", auth.ErrUnavailable)
 }
 
 // The first requests wait a short time for the first keys.
