@@ -121,6 +121,28 @@ func TestHangingReceiverDelaysNoOtherMember(t *testing.T) {
 	}
 }
 
+// A rejection would make the operator look for a wrong key, although the other side is only slow, or a port scan.
+func TestHandshakeThatTimesOutIsNotReportedAsRejected(t *testing.T) {
+	t.Parallel()
+	conf := &memberlist.Config{BindAddr: "127.0.0.1", TCPTimeout: time.Millisecond}
+	var rejections []string
+	onReject := func(reason, cause string) { rejections = append(rejections, reason+": "+cause) }
+	transport, err := Listen(conf, &Keyring{}, onReject, func() {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer transport.Shutdown()
+
+	// The client sends nothing, so serve returns when the handshake has timed out.
+	client, server := net.Pipe()
+	defer client.Close()
+	transport.serve(server, func() {})
+
+	if len(rejections) > 0 {
+		t.Errorf("got the rejections %q, want none", rejections)
+	}
+}
+
 // The length of a packet is checked before its memory is allocated.
 func TestOversizedPacketIsRejected(t *testing.T) {
 	t.Parallel()
