@@ -32,6 +32,19 @@ func TestAntiEntropySkipsFailingStates(t *testing.T) {
 	}
 }
 
+// The metric only says that a message was rejected. The operator needs the log to learn why.
+func TestMalformedMessageIsLogged(t *testing.T) {
+	t.Parallel()
+	peer, logs := startWithLog(t, Options{Name: "a"})
+	truncated := []byte{wire.Version, 1}
+
+	peer.dispatch(truncated)
+
+	if logs.Line(`"level":"warn"`, "cannot decode shared state", `"error":`, `"bytes":2`) == "" {
+		t.Errorf("want a warning with the error and the size of the message, got the log:\n%s", logs)
+	}
+}
+
 func TestAddStatePanicsOnInvalidKey(t *testing.T) {
 	t.Parallel()
 	peer := startPeer(t, Options{Name: "a"})
