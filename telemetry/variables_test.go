@@ -106,6 +106,19 @@ func TestHostedCollector(t *testing.T) {
 	})
 }
 
+// The configuration file has no key for the collector's certificate authority, so the log must say where to name it.
+func TestUntrustedCollectorIsLoggedWithTheVariableToSet(t *testing.T) {
+	collector := httptest.NewTLSServer(http.NotFoundHandler()) // its certificate is self-signed
+	defer collector.Close()
+
+	log := traceWithVariables(t, TraceConfig{Endpoint: collector.URL, SampleRatio: new(1.0)}, headers{})
+
+	const want = "name its PEM file in the environment variable OTEL_EXPORTER_OTLP_CERTIFICATE"
+	if !strings.Contains(log, want) {
+		t.Errorf("got the log %s, want the advice %q", log, want)
+	}
+}
+
 func TestVariablesDecideWhatIsRecorded(t *testing.T) {
 	type testCase struct {
 		ratio     *float64 // otel.sample_ratio
