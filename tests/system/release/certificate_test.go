@@ -125,6 +125,7 @@ func TestCertificateScriptKeepsTheTrustOfClients(t *testing.T) {
 		cat site.pem intermediate.pem site.key >secrets/tls/site.pem
 	`
 
+	// Clients trust the installed chain, so the script accepts only a new one that they trust too.
 	_, output, err := renewCertificate(t, installTrustedChain+`cat intermediate.pem >>site.pem`)
 	if err != nil {
 		t.Errorf("with the intermediate: %v: %s", err, output)

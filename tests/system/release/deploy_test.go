@@ -15,37 +15,65 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// deploy/rolling.sh replaces gateways only by healthy ones. It removes a new gateway that does not
-// become healthy, so that it can be run again.
+// rollingRestart returns a command that runs deploy/rolling.sh with the fake Docker of testdata/rolling. That Docker
+// keeps a line "name health" for each container in the file state, and gives new containers the health in NEW.
+func rollingRestart(state string, env ...string) *exec.Cmd {
+	cmd := exec.Command(harness.Path("deploy/rolling.sh"))
+	cmd.Env = append(os.Environ(),
+		"PATH="+harness.Path("tests/system/release/testdata/rolling")+":"+os.Getenv("PATH"),
+		"COMPOSE=docker compose",
+		"STATE="+state,
+	)
+	cmd.Env = append(cmd.Env, env...)
+	return cmd
+}
+
+// deploy/rolling.sh replaces gateways only by healthy ones. It removes a new gateway that does not become healthy, so
+// that it can be run again.
 func TestRollingRestartKeepsHealthyGateways(t *testing.T) {
 	t.Parallel()
-	fakeDocker, err := filepath.Abs("testdata/rolling")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for name, c := range map[string]struct {
-		before, health, after string // containers; health applies to new containers
-		succeeds              bool
+
+	tests := []struct {
+		name       string
+		containers string
+		newHealth  string
+
+		wantContainers string
+		wantFailure    bool
 	}{
-		"new gateways are healthy":         {"a healthy\nb healthy\n", "healthy", "new1 healthy\nnew2 healthy", true},
-		"new gateways are unhealthy":       {"a healthy\nb healthy\n", "unhealthy", "a healthy\nb healthy", false},
-		"an unhealthy gateway is replaced": {"a healthy\nb unhealthy\n", "healthy", "new1 healthy\nnew2 healthy", true},
-	} {
-		t.Run(name, func(t *testing.T) {
+		{
+			name:           "new gateways are healthy",
+			containers:     "a healthy\nb healthy\n",
+			newHealth:      "healthy",
+			wantContainers: "new1 healthy\nnew2 healthy",
+		},
+		{
+			name:           "new gateways are unhealthy",
+			containers:     "a healthy\nb healthy\n",
+			newHealth:      "unhealthy",
+			wantContainers: "a healthy\nb healthy",
+			wantFailure:    true,
+		},
+		{
+			name:           "an unhealthy gateway is replaced",
+			containers:     "a healthy\nb unhealthy\n",
+			newHealth:      "healthy",
+			wantContainers: "new1 healthy\nnew2 healthy",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			state := filepath.Join(t.TempDir(), "state")
-			writeFile(t, state, c.before)
-			cmd := exec.Command(harness.Path("deploy/rolling.sh"))
-			cmd.Env = append(os.Environ(), "PATH="+fakeDocker+":"+os.Getenv("PATH"), "STATE="+state, "NEW="+c.health, "HEALTH_TIMEOUT=1", "COMPOSE=docker compose")
-			if out, err := cmd.CombinedOutput(); (err == nil) != c.succeeds {
-				t.Errorf("rolling.sh: %v\n%s", err, out)
+			writeFile(t, state, test.containers)
+
+			output, err := rollingRestart(state, "NEW="+test.newHealth, "HEALTH_TIMEOUT=1").CombinedOutput()
+
+			if (err != nil) != test.wantFailure {
+				t.Errorf("got the error %v, want a failure: %t\n%s", err, test.wantFailure, output)
 			}
-			after, err := os.ReadFile(state)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if got := strings.TrimSpace(string(after)); got != c.after {
-				t.Errorf("the containers are %q, want %q", got, c.after)
+			if got := strings.TrimSpace(string(testutil.Must(os.ReadFile(state)))); got != test.wantContainers {
+				t.Errorf("the containers are %q, want %q", got, test.wantContainers)
 			}
 		})
 	}
@@ -54,15 +82,15 @@ func TestRollingRestartKeepsHealthyGateways(t *testing.T) {
 // A rolling restart that fails must not leave Redis open, and the old gateways still need their password.
 func TestRollingRestartOnlyAddsARedisPassword(t *testing.T) {
 	t.Parallel()
+
+	// want is the ACL rule that Redis gets before the restart fails. ">new" adds the password new.
 	f := func(oldPassword, newPassword, want string) {
 		t.Helper()
 		state := filepath.Join(t.TempDir(), "state")
 		writeFile(t, state, "a healthy\n")
 		writeFile(t, state+".acl", "")
 
-		cmd := exec.Command(harness.Path("deploy/rolling.sh"))
-		cmd.Env = append(os.Environ(), "PATH="+harness.Path("tests/system/release/testdata/rolling")+":"+os.Getenv("PATH"),
-			"STATE="+state, "NEW=unhealthy", "HEALTH_TIMEOUT=1", "COMPOSE=docker compose",
+		cmd := rollingRestart(state, "NEW=unhealthy", "HEALTH_TIMEOUT=1",
 			"OLD_PASSWORD="+oldPassword, "NEW_PASSWORD="+newPassword)
 		if out, _ := cmd.CombinedOutput(); !strings.Contains(string(out), "a new gateway is not healthy") {
 			t.Fatalf("rolling.sh has not given up:\n%s", out)
@@ -73,7 +101,7 @@ func TestRollingRestartOnlyAddsARedisPassword(t *testing.T) {
 		}
 	}
 	f("old", "new", ">new")
-	f("old", "", "")
+	f("old", "", "") // Redis stays closed
 	f("", "new", "") // a first password would lock the old gateways out
 }
 
@@ -83,9 +111,7 @@ func TestRollingRestartSaysWhatItWaitsFor(t *testing.T) {
 	state := filepath.Join(t.TempDir(), "state")
 	writeFile(t, state, "a healthy\nb healthy\n")
 
-	cmd := exec.Command(harness.Path("deploy/rolling.sh"))
-	cmd.Env = append(os.Environ(), "PATH="+harness.Path("tests/system/release/testdata/rolling")+":"+os.Getenv("PATH"),
-		"STATE="+state, "NEW=healthy", "HEALTH_TIMEOUT=60", "COMPOSE=docker compose")
+	cmd := rollingRestart(state, "NEW=healthy", "HEALTH_TIMEOUT=60")
 	got := string(testutil.Must(cmd.CombinedOutput()))
 
 	const want = `rolling: 1 of 2: waiting up to 60 s for a new gateway to be healthy
@@ -131,25 +157,25 @@ func writeFile(t *testing.T, path, text string) {
 // Docker Compose sets every variable of config.yaml, or passes it on.
 func TestComposePassesVariablesOn(t *testing.T) {
 	t.Parallel()
-	config, err := os.ReadFile(harness.Path("config.yaml"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	raw, err := os.ReadFile(harness.Path("docker-compose.yml"))
-	if err != nil {
-		t.Fatal(err)
-	}
+
 	var compose struct {
 		Services map[string]struct {
 			Environment map[string]any `yaml:"environment"`
 		} `yaml:"services"`
 	}
-	if err := yaml.Unmarshal(raw, &compose); err != nil {
+	if err := yaml.Unmarshal([]byte(read(t, "docker-compose.yml")), &compose); err != nil {
 		t.Fatal(err)
 	}
-	for _, match := range regexp.MustCompile(`\$\{([A-Z_]+):-`).FindAllStringSubmatch(string(config), -1) {
-		if _, ok := compose.Services["gateway"].Environment[match[1]]; !ok && match[1] != "NAME" { // NAME is in a comment
-			t.Errorf("docker-compose.yml does not pass %s on to the gateway", match[1])
+	passedOn := compose.Services["gateway"].Environment
+
+	variable := regexp.MustCompile(`\$\{([A-Z_]+):-`) // as in ${PORT:-8080}
+	for _, match := range variable.FindAllStringSubmatch(read(t, "config.yaml"), -1) {
+		name := match[1]
+		if name == "NAME" { // an example in a comment
+			continue
+		}
+		if _, ok := passedOn[name]; !ok {
+			t.Errorf("docker-compose.yml does not pass %s on to the gateway", name)
 		}
 	}
 }
@@ -158,22 +184,33 @@ func TestComposePassesVariablesOn(t *testing.T) {
 // network.
 func TestDockerfileDownloadsAllModulesFirst(t *testing.T) {
 	t.Parallel()
-	modules := func(packages ...string) []string {
-		args := []string{"list", "-buildvcs=false", "-pgo=off", "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}}{{end}}{{end}}"}
-		cmd := exec.Command("go", append(args, packages...)...)
-		cmd.Dir, cmd.Env = harness.Path("."), append(os.Environ(), "GOOS=linux")
-		out, err := cmd.Output()
-		if err != nil {
-			t.Fatalf("go list %v: %v", packages, err)
-		}
-		return slices.Compact(slices.Sorted(strings.FieldsSeq(string(out))))
-	}
+
+	// That layer compiles a list of packages, which begins after the build tags and ends at an empty line.
 	_, layer, _ := strings.Cut(read(t, "deploy/Dockerfile"), "-tags nethttpomithttp2,grpcnotrace")
 	layer, _, _ = strings.Cut(layer, "\n\n")
-	downloaded := modules(strings.Fields(strings.ReplaceAll(layer, `\`, ""))...)
-	for _, needed := range modules("./cmd/gateway", "./cmd/echo") {
+	packages := strings.Fields(strings.ReplaceAll(layer, `\`, ""))
+
+	downloaded := listModules(t, packages...)
+
+	for _, needed := range listModules(t, "./cmd/gateway", "./cmd/echo") {
 		if !slices.Contains(downloaded, needed) {
 			t.Errorf("the first layer of deploy/Dockerfile compiles no package of %s", needed)
 		}
 	}
+}
+
+// listModules returns the third-party modules that the packages need on Linux.
+func listModules(t *testing.T, packages ...string) []string {
+	t.Helper()
+	const format = "{{with .Module}}{{if not .Main}}{{.Path}}{{end}}{{end}}"
+	args := []string{"list", "-buildvcs=false", "-pgo=off", "-deps", "-f", format}
+	cmd := exec.Command("go", append(args, packages...)...)
+	cmd.Dir = harness.Path(".")
+	cmd.Env = append(os.Environ(), "GOOS=linux")
+
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("go list %v: %v", packages, err)
+	}
+	return slices.Compact(slices.Sorted(strings.FieldsSeq(string(out))))
 }

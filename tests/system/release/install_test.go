@@ -43,11 +43,13 @@ func installLine(t *testing.T, section string) string {
 func shell(t *testing.T, dir, commands string, env ...string) (string, error) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "bash", "-e", "-c", commands)
-	cmd.Dir, cmd.Env = dir, append(os.Environ(), env...)
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), env...)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
 
+// mustShell is like shell, but ends the test if the commands fail.
 func mustShell(t *testing.T, dir, commands string, env ...string) string {
 	t.Helper()
 	out, err := shell(t, dir, commands, env...)
@@ -57,9 +59,13 @@ func mustShell(t *testing.T, dir, commands string, env ...string) string {
 	return out
 }
 
+// Every file that names the version of the release has the newest one of the changelog.
 func TestVersionsAgree(t *testing.T) {
 	t.Parallel()
+
 	want := newestVersion(t)
+
+	// The group of each pattern is a version.
 	const inGuides = `(?:gateway[-:]|@v|/v|VERSION=)(\d+\.\d+\.\d+(?:-rc\.\d+)?)`
 	for file, pattern := range map[string]string{
 		"Makefile":                   `(?m)^VERSION .* echo ([^)]+)\)`,
@@ -86,28 +92,43 @@ func TestInstallWithGo(t *testing.T) {
 	t.Parallel()
 	harness.RequireRelease(t)
 	harness.Require(t, "installation with Go", "bash", "git")
+
 	version := newestVersion(t)
 	dir := t.TempDir()
 	writeModuleProxy(t, filepath.Join(dir, "proxy"), "v"+version)
-	env := strings.Fields(mustShell(t, harness.Path("."), "go env GOMODCACHE GOPROXY"))
+
+	// The gateway comes from that proxy, and its libraries from the machine's module cache or its usual proxy.
+	goEnv := strings.Fields(mustShell(t, harness.Path("."), "go env GOMODCACHE GOPROXY"))
+	proxies := "file://" + dir + "/proxy,file://" + goEnv[0] + "/cache/download," + goEnv[1]
+
 	// With the flags of `make build`, all libraries are compiled already. The rest compiles faster without
 	// optimization.
 	flags := "-modcacherw -trimpath -tags=nethttpomithttp2,grpcnotrace -ldflags=-w '-gcflags=" + module + "/...=-N -l'"
-	// The module cache is a new one, so that this tree is never mistaken for a real release on the machine.
-	mustShell(t, dir, installLine(t, "With Go"), "GOBIN="+dir, "GOMODCACHE="+filepath.Join(dir, "modules"), "GOFLAGS="+flags, "CGO_ENABLED=0",
-		"GOPROXY=file://"+dir+"/proxy,file://"+env[0]+"/cache/download,"+env[1], "GOSUMDB=off", "GONOPROXY=none")
+
+	mustShell(t, dir, installLine(t, "With Go"),
+		"GOBIN="+dir,
+		"GOMODCACHE="+filepath.Join(dir, "modules"), // a new one, so that this tree never passes for a real release
+		"GOFLAGS="+flags,
+		"CGO_ENABLED=0",
+		"GOPROXY="+proxies,
+		"GOSUMDB=off",
+		"GONOPROXY=none",
+	)
+
 	checkInstalled(t, filepath.Join(dir, "gateway"), version, harness.Path("config.yaml"))
 }
 
 // writeModuleProxy writes this tree as a version of the module, in the layout of a module proxy.
 func writeModuleProxy(t *testing.T, dir, version string) {
 	t.Helper()
-	files := strings.Split(strings.Trim(mustShell(t, harness.Path("."), "git ls-files -z --cached --others --exclude-standard"), "\x00"), "\x00")
+	list := mustShell(t, harness.Path("."), "git ls-files -z --cached --others --exclude-standard")
+	files := strings.Split(strings.Trim(list, "\x00"), "\x00")
 	for _, file := range slices.Clone(files) {
 		if other, ok := strings.CutSuffix(file, "/go.mod"); ok { // another module
 			files = slices.DeleteFunc(files, func(f string) bool { return strings.HasPrefix(f, other+"/") })
 		}
 	}
+
 	var archive bytes.Buffer
 	w := zip.NewWriter(&archive)
 	for _, file := range files {
@@ -121,11 +142,16 @@ func writeModuleProxy(t *testing.T, dir, version string) {
 		}
 		entry.Write(content)
 	}
+
 	dir = filepath.Join(dir, module, "@v")
 	write := func(name, text string) error { return os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600) }
 	if err := errors.Join(
-		w.Close(), os.MkdirAll(dir, 0o700), write("list", version+"\n"), write(version+".info", `{"Version": "`+version+`"}`),
-		write(version+".mod", read(t, "go.mod")), write(version+".zip", archive.String()),
+		w.Close(),
+		os.MkdirAll(dir, 0o700),
+		write("list", version+"\n"),
+		write(version+".info", `{"Version": "`+version+`"}`),
+		write(version+".mod", read(t, "go.mod")),
+		write(version+".zip", archive.String()),
 	); err != nil {
 		t.Fatal(err)
 	}
@@ -134,53 +160,70 @@ func writeModuleProxy(t *testing.T, dir, version string) {
 // checkInstalled checks that a program has this version and accepts a configuration.
 func checkInstalled(t *testing.T, program, version, config string) {
 	t.Helper()
-	if got := mustShell(t, ".", `"$PROGRAM" version`, "PROGRAM="+program); !strings.HasPrefix(got, "gateway "+version+" (") {
+	got := mustShell(t, ".", `"$PROGRAM" version`, "PROGRAM="+program)
+	if !strings.HasPrefix(got, "gateway "+version+" (") {
 		t.Errorf("got %q, want the version %s", got, version)
 	}
 	mustShell(t, ".", `"$PROGRAM" check "$CONFIG"`, "PROGRAM="+program, "CONFIG="+config)
 }
 
-// A local server has the files of `make release` at the addresses that they have on GitHub.
+// The command of the installation guide installs the archive of `make release`, and rejects one that has been changed.
 func TestInstallArchive(t *testing.T) {
 	t.Parallel()
 	harness.RequireRelease(t)
 	harness.Require(t, "installation of an archive", "bash", "curl", "sha256sum", "tar")
+
 	match := regexp.MustCompile(`gateway-(\S+)-linux-amd64`).FindStringSubmatch(read(t, "dist/SHA256SUMS"))
 	if match == nil {
 		t.Fatal("dist/SHA256SUMS has no archive for linux/amd64")
 	}
 	name, version := match[0], match[1] // between two releases, the version also names the commit
-	serve := func(suffix string) *strings.Replacer {
-		files := http.NewServeMux()
-		files.HandleFunc(strings.TrimPrefix(module, "github.com")+"/releases/download/v"+version+"/{file}", func(w http.ResponseWriter, r *http.Request) {
-			content, err := os.ReadFile(filepath.Join(harness.Path("dist"), r.PathValue("file")))
-			if err != nil {
-				http.NotFound(w, r)
-				return
-			}
-			if strings.HasSuffix(r.URL.Path, ".tar.gz") {
-				content = append(content, suffix...)
-			}
-			w.Write(content)
-		})
-		server := httptest.NewServer(files)
-		t.Cleanup(server.Close)
-		return strings.NewReplacer("https://github.com", server.URL, newestVersion(t), version)
-	}
-	line := installLine(t, "As an archive")
-	local := serve("")
+	install := installLine(t, "As an archive")
+
+	// The archive has a working program, and the files that an operator needs.
+	toIntactRelease := serveRelease(t, version, "")
 	dir := t.TempDir()
-	mustShell(t, dir, local.Replace(line))
-	checkInstalled(t, filepath.Join(dir, name, "gateway"), version, filepath.Join(dir, name, "config.yaml"))
-	mustShell(t, filepath.Join(dir, name), "ls config.schema.json deploy/systemd/gateway.service deploy/machines/config.yaml "+
+	mustShell(t, dir, toIntactRelease.Replace(install))
+	unpacked := filepath.Join(dir, name)
+	checkInstalled(t, filepath.Join(unpacked, "gateway"), version, filepath.Join(unpacked, "config.yaml"))
+	mustShell(t, unpacked, "ls config.schema.json deploy/systemd/gateway.service deploy/machines/config.yaml "+
 		"deploy/nginx/remove-headers.inc")
 
-	chart := local.Replace(strings.Fields(installLine(t, "In Kubernetes"))[3])
-	mustShell(t, dir, "curl -fO "+chart+" && sha256sum -c --ignore-missing SHA256SUMS | grep 'tgz: OK'")
+	// The Helm chart is at its documented address, and SHA256SUMS covers it.
+	chartURL := toIntactRelease.Replace(strings.Fields(installLine(t, "In Kubernetes"))[3]) // helm install NAME URL
+	mustShell(t, dir, "curl -fO "+chartURL+" && sha256sum -c --ignore-missing SHA256SUMS | grep 'tgz: OK'")
 
+	// tar accepts an additional zero byte, so only the checksum can find this change.
+	toChangedRelease := serveRelease(t, version, "\x00")
 	dir = t.TempDir()
-	out, err := shell(t, dir, serve("\x00").Replace(line)) // tar accepts this byte, so only the checksum can find it
-	if _, statErr := os.Stat(filepath.Join(dir, name)); err == nil || statErr == nil {
-		t.Errorf("a changed archive was accepted:\n%s", out)
+	output, err := shell(t, dir, toChangedRelease.Replace(install))
+	if err == nil {
+		t.Errorf("a changed archive was accepted:\n%s", output)
 	}
+	if _, err := os.Stat(filepath.Join(dir, name)); err == nil {
+		t.Errorf("a changed archive was unpacked:\n%s", output)
+	}
+}
+
+// serveRelease serves the files in dist at the paths that they have on GitHub, and appends extraBytes to each .tar.gz
+// file. The replacer makes a command of the guide use this server and this version.
+func serveRelease(t *testing.T, version, extraBytes string) *strings.Replacer {
+	t.Helper()
+	pattern := strings.TrimPrefix(module, "github.com") + "/releases/download/v" + version + "/{file}"
+	files := http.NewServeMux()
+	files.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+		content, err := os.ReadFile(filepath.Join(harness.Path("dist"), r.PathValue("file")))
+		if err != nil {
+			http.NotFound(w, r)
+			return
+		}
+		if strings.HasSuffix(r.URL.Path, ".tar.gz") {
+			content = append(content, extraBytes...)
+		}
+		w.Write(content)
+	})
+
+	server := httptest.NewServer(files)
+	t.Cleanup(server.Close)
+	return strings.NewReplacer("https://github.com", server.URL, newestVersion(t), version)
 }

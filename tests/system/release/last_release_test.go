@@ -25,17 +25,20 @@ func lastRelease(repository string) string {
 	return append(strings.Fields(string(out)), "HEAD")[0]
 }
 
-func TestLastRelease(t *testing.T) {
+func TestLastReleaseIsTheHighestVersionBeforeHEAD(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "upgrade from the last release", "git")
+
 	dir := t.TempDir()
 	runIn(t, dir, "git", "init", "-q")
+
+	// Each step adds a commit with a tag. That tag is on HEAD, so it only counts from the next step on.
 	for _, step := range []struct{ tag, want string }{
-		{"v1.9.0", "HEAD"},
+		{"v1.9.0", "HEAD"}, // there is no earlier release
 		{"v1.10.0-rc.1", "v1.9.0"},
-		{"v1.10.0", "v1.10.0-rc.1"},
-		{"very-new", "v1.10.0"},
-		{"other", "v1.10.0"},
+		{"v1.10.0", "v1.10.0-rc.1"}, // 10 is more than 9
+		{"very-new", "v1.10.0"},     // a release is newer than its candidate
+		{"other", "v1.10.0"},        // very-new begins with v, but is no version
 	} {
 		runIn(t, dir, "sh", "-c", `export GIT_CONFIG_GLOBAL=/dev/null
 			git -c user.name=a -c user.email=a@example.com commit -q --allow-empty -m "$0" && git tag "$0"`, step.tag)
@@ -61,6 +64,7 @@ func buildLastRelease(t *testing.T) string {
 	}
 	t.Logf("the last release is %s", release)
 	runIn(t, root, "sh", "-c", `git archive -o "$1/old.tar" "$0" && tar -xf "$1/old.tar" -C "$1"`, release, dir)
+
 	overlay := map[string]string{}
 	for file := range strings.Lines(runIn(t, root, "git", "ls-files", "--cached", "--others", "--exclude-standard")) {
 		overlay[filepath.Join(root, strings.TrimSpace(file))] = "" // does not exist
@@ -69,12 +73,14 @@ func buildLastRelease(t *testing.T) string {
 		file = strings.TrimSpace(file)
 		overlay[filepath.Join(root, file)] = filepath.Join(dir, file)
 	}
+
 	text, _ := json.Marshal(map[string]any{"Replace": overlay})
 	overlayFile := filepath.Join(dir, "overlay.json")
 	program := filepath.Join(dir, "gateway")
 	if err := os.WriteFile(overlayFile, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	runIn(t, root, "go", "build", "-overlay", overlayFile, "-pgo=off", "-buildvcs=false", "-o", program,
 		"-ldflags=-s -w -X github.com/go-api-gateway-pro/gateway/node/gateway.version="+oldVersion, "./cmd/gateway")
 	return program

@@ -29,40 +29,50 @@ var secretFiles = []string{
 
 func TestProductionScriptCreatesSecretsAndPrintsNone(t *testing.T) {
 	t.Parallel()
-	c := newClone(t)
+	repo := newClone(t)
 
-	output := c.mustRun("echo GRAFANA_PASSWORD=admin > .env && deploy/production.sh")
+	// The password of the demo must be replaced like a missing one.
+	output := repo.mustRun("echo GRAFANA_PASSWORD=admin > .env && deploy/production.sh")
 
-	secrets := []string{c.setting("REDIS_PASSWORD"), c.setting("GRAFANA_PASSWORD")}
+	secrets := []string{repo.setting("REDIS_PASSWORD"), repo.setting("GRAFANA_PASSWORD")}
 	for _, name := range secretFiles {
-		secrets = append(secrets, c.read(name))
+		secrets = append(secrets, repo.read(name))
 	}
 	for i, secret := range secrets {
-		if len(secret) != 64 || slices.Contains(secrets[:i], secret) || strings.Contains(output, secret) {
-			t.Errorf("got the secret %q, want 64 digits that are neither printed nor used twice:\n%s", secret, output)
+		if len(secret) != 64 {
+			t.Errorf("got the secret %q, want 32 bytes as 64 hex digits", secret)
+		}
+		if slices.Contains(secrets[:i], secret) {
+			t.Errorf("the secret %q is used twice", secret)
+		}
+		if strings.Contains(output, secret) {
+			t.Errorf("the secret %q is printed:\n%s", secret, output)
 		}
 	}
 
-	wantHash := fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(c.read("secrets/prometheus_token"))))
-	c.checkSettings(map[string]string{
+	wantHash := fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(repo.read("secrets/prometheus_token"))))
+	repo.checkSettings(map[string]string{
 		"GATEWAY_ENV":           "production",
 		"MIN_NODES":             "3",
 		"PROMETHEUS_TOKEN_HASH": wantHash,
-		"COMPOSE_PROJECT_NAME":  "shop",
+		"COMPOSE_PROJECT_NAME":  "shop", // from the name of the directory
 	})
 	if !strings.Contains(output, "secrets/admin_token") {
 		t.Errorf("the output does not say where the admin token is:\n%s", output)
 	}
 }
 
-// Other users of the machine must not read the secrets, and the users of the containers must.
+// Other users of the machine must not read the secrets, and the users of the containers must. So the directory is
+// private, and the files in it, which Docker mounts, are readable.
 func TestProductionScriptSetsPermissions(t *testing.T) {
 	t.Parallel()
-	c := newClone(t)
-	c.mustRun("mkdir -m 755 secrets && install -m 644 /dev/null .env")
-	c.mustRun("umask 077 && echo restored > secrets/cluster_key")
+	repo := newClone(t)
 
-	c.mustRun("deploy/production.sh")
+	// The directory and .env are too open, and a restored key is too private.
+	repo.mustRun("mkdir -m 755 secrets && install -m 644 /dev/null .env")
+	repo.mustRun("umask 077 && echo restored > secrets/cluster_key")
+
+	repo.mustRun("deploy/production.sh")
 
 	for name, want := range map[string]fs.FileMode{
 		".env":                   0o600,
@@ -73,7 +83,7 @@ func TestProductionScriptSetsPermissions(t *testing.T) {
 		"secrets/keys":           0o755,
 		"secrets/tls":            0o755,
 	} {
-		if got := testutil.Must(os.Stat(filepath.Join(c.dir, name))).Mode().Perm(); got != want {
+		if got := testutil.Must(os.Stat(filepath.Join(repo.dir, name))).Mode().Perm(); got != want {
 			t.Errorf("%s has the mode %v, want %v", name, got, want)
 		}
 	}
@@ -84,7 +94,7 @@ func TestProductionScriptOpensThePortsOnlyForHTTPS(t *testing.T) {
 	for _, test := range []struct {
 		name     string
 		commands string
-		want     map[string]string
+		want     map[string]string // in .env; without GATEWAY_BIND, the ports are only on 127.0.0.1
 	}{
 		{
 			name:     "no argument",
@@ -126,7 +136,7 @@ func TestProductionScriptOpensThePortsOnlyForHTTPS(t *testing.T) {
 			want:     map[string]string{"COMPOSE_FILE": productionFiles, "GATEWAY_PORT": ""},
 		},
 		{
-			name: "that keeps a port of the operator",
+			name: "a proxy that replaces HTTPS keeps a port of the operator",
 			commands: "echo GATEWAY_PORT=18080 > .env && deploy/production.sh --https && " +
 				"deploy/production.sh --proxy 10.0.0.5",
 			want: map[string]string{"GATEWAY_PORT": "18080"},
@@ -139,26 +149,27 @@ func TestProductionScriptOpensThePortsOnlyForHTTPS(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			c := newClone(t)
+			repo := newClone(t)
 
-			c.mustRun(test.commands)
+			repo.mustRun(test.commands)
 
-			c.checkSettings(test.want)
+			repo.checkSettings(test.want)
 		})
 	}
 }
 
 func TestProductionScriptChangesNothingInASecondRun(t *testing.T) {
 	t.Parallel()
-	c := newClone(t)
-	c.mustRun("deploy/production.sh --https")
-	c.mustRun("echo '# edited' | tee -a config.production.yaml docker-compose.override.yml .env")
-	c.mustRun("echo JWT_SECRET=for-another-service >> .env")
-	before := c.files()
+	repo := newClone(t)
+	repo.mustRun("deploy/production.sh --https")
+	repo.mustRun("echo '# edited' | tee -a config.production.yaml docker-compose.override.yml .env")
+	repo.mustRun("echo JWT_SECRET=for-another-service >> .env")
+	before := repo.files()
 
-	c.mustRun("VOLUMES=shop_redis-data RUNNING=shop deploy/production.sh --https")
+	// The stack is running by now, and Redis has data.
+	repo.mustRun("VOLUMES=shop_redis-data RUNNING=shop deploy/production.sh --https")
 
-	if after := c.files(); !maps.Equal(after, before) {
+	if after := repo.files(); !maps.Equal(after, before) {
 		t.Errorf("the files were\n%q\nand are\n%q", before, after)
 	}
 }
@@ -173,31 +184,34 @@ GATEWAY_PORT=8000
 TRUSTED_PROXIES=10.0.0.5
 `
 	const routes = `routes: [{path: "/shop/*", upstream: "http://web:8080"}]`
-	c := newClone(t)
-	c.write(".env", env)
-	c.write("config.yaml", `admin: {token: "${ADMIN_TOKEN}"}`+"\n"+routes) // as in the guides
-	c.write("compose.override.yaml", "services: {web: {image: shop}}")
-	c.write("secrets/cluster_key", "my-gossip-key")
+	repo := newClone(t)
+	repo.write(".env", env)
+	repo.write("config.yaml", `admin: {token: "${ADMIN_TOKEN}"}`+"\n"+routes) // as in the guides
+	repo.write("compose.override.yaml", "services: {web: {image: shop}}")
+	repo.write("secrets/cluster_key", "my-gossip-key")
 
-	output := c.mustRun("VOLUMES='shop_redis-data shop_grafana-data' deploy/production.sh --https")
+	// Docker has volumes of Redis and Grafana from an earlier run.
+	output := repo.mustRun("VOLUMES='shop_redis-data shop_grafana-data' deploy/production.sh --https")
 
 	for name, want := range map[string]string{
 		"secrets/cluster_key":   "my-gossip-key",
 		"compose.override.yaml": "services: {web: {image: shop}}",
 	} {
-		if got := c.read(name); got != want {
+		if got := repo.read(name); got != want {
 			t.Errorf("%s has %q, want %q", name, got, want)
 		}
 	}
-	if got := c.read(".env"); !strings.HasPrefix(got, env) {
+	if got := repo.read(".env"); !strings.HasPrefix(got, env) {
 		t.Errorf(".env has lost a line:\n%s", got)
 	}
-	c.checkSettings(map[string]string{
+	repo.checkSettings(map[string]string{
 		"COMPOSE_FILE": strings.Replace(httpsFiles, "docker-compose.override.yml", "compose.override.yaml", 1),
 	})
-	if got := c.read("config.production.yaml"); !strings.HasPrefix(got, routes) {
+	if got := repo.read("config.production.yaml"); !strings.HasPrefix(got, routes) {
 		t.Errorf("config.production.yaml does not begin with the routes:\n%s", got)
 	}
+
+	// The advice follows MIN_NODES, and the volume of Grafana.
 	for _, want := range []string{"--scale gateway=5", "Grafana has run before"} {
 		if !strings.Contains(output, want) {
 			t.Errorf("the output lacks %q:\n%s", want, output)
@@ -205,19 +219,26 @@ TRUSTED_PROXIES=10.0.0.5
 	}
 }
 
+// Later Compose files override earlier ones, and the operator's file must win.
 func TestProductionScriptKeepsOwnComposeFilesLast(t *testing.T) {
 	t.Parallel()
-	c := newClone(t)
-	c.write(".env", "COMPOSE_FILE=docker-compose.yml:mine.yml")
+	repo := newClone(t)
+	repo.write(".env", "COMPOSE_FILE=docker-compose.yml:mine.yml")
 
-	c.mustRun("deploy/production.sh")
+	repo.mustRun("deploy/production.sh")
 
-	c.checkSettings(map[string]string{"COMPOSE_FILE": "docker-compose.yml:deploy/compose/production.yml:mine.yml"})
+	repo.checkSettings(map[string]string{"COMPOSE_FILE": "docker-compose.yml:deploy/compose/production.yml:mine.yml"})
 }
 
 func TestProductionScriptSaysWhatIsLeftToDo(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct{ name, given, command, want, dontWant string }{
+	for _, test := range []struct {
+		name     string
+		given    string // commands that run first
+		command  string
+		want     string // in the output
+		dontWant string
+	}{
 		{
 			name:     "without HTTPS",
 			command:  "deploy/production.sh",
@@ -253,10 +274,10 @@ func TestProductionScriptSaysWhatIsLeftToDo(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			c := newClone(t)
-			c.mustRun(test.given)
+			repo := newClone(t)
+			repo.mustRun(test.given)
 
-			output := c.mustRun(test.command)
+			output := repo.mustRun(test.command)
 
 			if !strings.Contains(output, test.want) || strings.Contains(output, test.dontWant) {
 				t.Errorf("want %q and not %q in the output:\n%s", test.want, test.dontWant, output)
@@ -267,7 +288,12 @@ func TestProductionScriptSaysWhatIsLeftToDo(t *testing.T) {
 
 func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 	t.Parallel()
-	for _, test := range []struct{ name, given, command, want string }{
+	for _, test := range []struct {
+		name    string
+		given   string // commands that run first
+		command string // must fail; see clone.run for VOLUMES and RUNNING
+		want    string // in the output
+	}{
 		{
 			name:    "an unknown argument",
 			command: "deploy/production.sh --tls",
@@ -423,16 +449,16 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			c := newClone(t)
-			c.mustRun(test.given)
-			before := c.files()
+			repo := newClone(t)
+			repo.mustRun(test.given)
+			before := repo.files()
 
-			output, err := c.run(test.command)
+			output, err := repo.run(test.command)
 
 			if err == nil || !strings.Contains(output, test.want) {
 				t.Errorf("got the error %v and this output, want a failure with %q:\n%s", err, test.want, output)
 			}
-			if after := c.files(); !maps.Equal(after, before) {
+			if after := repo.files(); !maps.Equal(after, before) {
 				t.Errorf("the files were\n%q\nand are\n%q", before, after)
 			}
 		})
@@ -445,6 +471,7 @@ type clone struct {
 	dir string
 }
 
+// newClone returns a clone in which deploy/production.sh has not run yet.
 func newClone(t *testing.T) *clone {
 	t.Helper()
 	harness.Require(t, "deploy/production.sh", "openssl")
@@ -455,6 +482,7 @@ func newClone(t *testing.T) *clone {
 }
 
 // run runs shell commands with the fake Docker of testdata/production, and without the variables of this process.
+// The commands can set VOLUMES to the volumes that Docker has, and RUNNING to the project that is running.
 func (c *clone) run(commands string) (output string, err error) {
 	cmd := exec.Command("sh", "-c", commands)
 	cmd.Dir = c.dir
@@ -463,6 +491,7 @@ func (c *clone) run(commands string) (output string, err error) {
 	return string(out), err
 }
 
+// mustRun is like run, but ends the test if the commands fail.
 func (c *clone) mustRun(commands string) string {
 	c.t.Helper()
 	output, err := c.run(commands)
@@ -491,6 +520,7 @@ func (c *clone) setting(name string) string {
 	return matches[0][1]
 }
 
+// checkSettings checks variables in .env. "" means that the variable is absent or empty.
 func (c *clone) checkSettings(settings map[string]string) {
 	c.t.Helper()
 	for name, want := range settings {

@@ -39,6 +39,8 @@ func TestBinaryHasVersionAndCommit(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	// A build without a version calls itself dev.
 	match := regexp.MustCompile(`^gateway (\S+) \(commit [0-9a-f]{12}, go`).FindSubmatch(out)
 	if match == nil || string(match[1]) == "dev" {
 		t.Errorf("got %q, want the version and the commit of the release", out)

@@ -36,45 +36,63 @@ const (
 func TestUpgradeAndBack(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "upgrade from the last release", "redis-server", "bash", "curl")
-	old := buildLastRelease(t)
-	c := startUpgradeCluster(t, old)
-	c.admin(c.nodes[0], "/cluster/breakers", fmt.Sprintf(`{"backend": %q, "state": "open", "for_s": 3600}`, c.stopped.Addr))
-	c.checkSharedState(c.nodes[0])
 
+	// The old nodes get an open breaker, which must survive every step.
+	oldProgram := buildLastRelease(t)
+	cluster := startUpgradeCluster(t, oldProgram)
+	openBreaker := fmt.Sprintf(`{"backend": %q, "state": "open", "for_s": 3600}`, cluster.stopped.Addr)
+	cluster.postToAdmin(cluster.nodes[0], "/cluster/breakers", openBreaker)
+	cluster.checkSharedState(cluster.nodes[0])
+
+	// A user sends requests through the load balancer all the time.
+	load := harness.Load{
+		Method: "POST",
+		URLs:   []string{cluster.front + "/load"},
+		Rate:   200,
+		Token:  harness.Token(t, "load"),
+	}
 	ctx, cancel := context.WithCancel(t.Context())
-	load := harness.Load{Method: "POST", URLs: []string{c.front + "/load"}, Rate: 200, Token: harness.Token(t, "load")}
 	var results harness.Results
 	var running sync.WaitGroup
 	running.Go(func() { results = load.Run(ctx) })
-	stopLoad := func() { cancel(); running.Wait() }
+	stopLoad := func() {
+		cancel()
+		running.Wait()
+	}
 	defer stopLoad()
-	for _, to := range []struct{ program, version string }{{os.Args[0], newVersion}, {old, oldVersion}} {
-		for i := range c.nodes {
-			c.replace(i, to.program, to.version)
-			c.checkSharedState(c.nodes[i])
+
+	for _, to := range []struct{ program, version string }{
+		{os.Args[0], newVersion}, // the test binary can run as a gateway, see harness.Main
+		{oldProgram, oldVersion},
+	} {
+		for i := range cluster.nodes {
+			cluster.replace(i, to.program, to.version)
+			cluster.checkSharedState(cluster.nodes[i])
 		}
 	}
 	stopLoad()
-
 	t.Logf("%d requests in %s", len(results), results.Duration())
-	if ok := results.Count(200); ok != len(results) || c.upstream.Count() != ok {
-		t.Errorf("of %d requests, the upstream received %d, and %d got a 200. Failed: %v", len(results), c.upstream.Count(), ok, results.Failed())
+
+	// Each request has succeeded, has reached the upstream once, and has been counted once.
+	if succeeded := results.Count(200); succeeded != len(results) || cluster.upstream.Count() != succeeded {
+		t.Errorf("of %d requests, the upstream received %d, and %d got a 200. Failed: %v",
+			len(results), cluster.upstream.Count(), succeeded, results.Failed())
 	}
 	var quota struct{ Used int }
-	c.nodes[0].AdminRequest("GET", "/limits/load?key=load", "").JSON(t, &quota)
-	if quota.Used != len(results) && !c.wasRedisLate() {
+	cluster.nodes[0].AdminRequest("GET", "/limits/load?key=load", "").JSON(t, &quota)
+	if quota.Used != len(results) && !cluster.wasRedisLate() {
 		t.Errorf("the quota has counted %d of %d requests", quota.Used, len(results))
 	}
-	checkUnknownKeyIsNamed(t, old)
+
+	checkUnknownKeyIsNamed(t, oldProgram)
 }
 
 // checkUnknownKeyIsNamed checks what the guide says about the keys of a later version.
 func checkUnknownKeyIsNamed(t *testing.T, program string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "config.yaml")
-	if err := os.WriteFile(file, []byte("routes: [{path: /a, respond: {}}]\nadmin: {later_key: 1}\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, file, "routes: [{path: /a, respond: {}}]\nadmin: {later_key: 1}\n")
+
 	out, err := exec.Command(program, "check", file).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "config.yaml:2") || !strings.Contains(string(out), "later_key") {
 		t.Errorf("got %v and %q, want an error with the key and its line", err, out)
@@ -98,6 +116,7 @@ type upgradeCluster struct {
 	targets []string     // addresses that the load balancer uses
 }
 
+// startUpgradeCluster starts three nodes of the old program, with Redis, upstreams and a load balancer.
 func startUpgradeCluster(t *testing.T, program string) *upgradeCluster {
 	t.Helper()
 	c := &upgradeCluster{
@@ -111,23 +130,40 @@ func startUpgradeCluster(t *testing.T, program string) *upgradeCluster {
 		Redis: harness.StartRedis(t).Addr,
 		Token: upgradeToken,
 		Join:  "${PEER_0:-},${PEER_1:-}",
-		Routes: []string{
-			fmt.Sprintf(`path: /load, upstream: %q, auth_required: true, timeout_ms: 60000,
-				rate_limit: {name: load, key_by: user, quota: 1000000, per: day, strict: true}`, c.upstream.URL),
-			fmt.Sprintf(`path: /bucket, respond: {}, auth_required: true, rate_limit: {key_by: user, rate: 1, per: day, burst: %d}`, smallLimit),
-			fmt.Sprintf(`path: /quota, respond: {}, auth_required: true, rate_limit: {key_by: user, quota: %d, per: day}`, smallLimit),
-			fmt.Sprintf(`path: /slow, upstream: %q, timeout_ms: 60000`, c.slow.URL),
-			fmt.Sprintf(`path: /stopped, upstream: %q`, c.stopped.URL),
-			`path: /step, auth_required: true, respond: {}`,
-		},
+		Sections: fmt.Sprintf(`
+routes:
+  - path: /load
+    upstream: %[1]q
+    auth_required: true
+    timeout_ms: 60000
+    rate_limit: {name: load, key_by: user, quota: 1000000, per: day, strict: true}
+  - path: /bucket
+    respond: {}
+    auth_required: true
+    rate_limit: {key_by: user, rate: 1, per: day, burst: %[2]d}
+  - path: /quota
+    respond: {}
+    auth_required: true
+    rate_limit: {key_by: user, quota: %[2]d, per: day}
+  - path: /slow
+    upstream: %[3]q
+    timeout_ms: 60000
+  - path: /stopped
+    upstream: %[4]q
+  - path: /step
+    auth_required: true
+    respond: {}
+`, c.upstream.URL, smallLimit, c.slow.URL, c.stopped.URL),
 	}
-	for _, config.Bind = range gossip {
+
+	for _, address := range gossip {
+		config.Bind = address
 		file := filepath.Join(t.TempDir(), "config.yaml")
-		if err := os.WriteFile(file, []byte(config.YAML()), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		c.nodes, c.versions = append(c.nodes, c.start(program, file, c.nodes)), append(c.versions, oldVersion)
+		writeFile(t, file, config.YAML())
+		c.nodes = append(c.nodes, c.start(program, file, c.nodes))
+		c.versions = append(c.versions, oldVersion)
 	}
+
 	harness.WaitForMembers(t, c.nodes)
 	harness.WaitForRedis(t, c.nodes...)
 	c.balance(c.nodes)
@@ -148,13 +184,15 @@ func (c *upgradeCluster) start(program, file string, peers []*harness.Node) *har
 	return n
 }
 
+// startLoadBalancer starts a proxy at c.front that sends requests to c.targets in turn.
 func (c *upgradeCluster) startLoadBalancer() {
 	var requests atomic.Int64
 	transport := &http.Transport{}
 	proxy := &httputil.ReverseProxy{
 		Transport: transport,
 		Rewrite: func(r *httputil.ProxyRequest) {
-			r.Out.URL.Scheme, r.Out.URL.Host = "http", c.targets[int(requests.Add(1))%len(c.targets)]
+			r.Out.URL.Scheme = "http"
+			r.Out.URL.Host = c.targets[int(requests.Add(1))%len(c.targets)]
 		},
 	}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -186,6 +224,7 @@ func (c *upgradeCluster) replace(i int, program, version string) {
 		t.Fatalf("the guide has %d blocks of commands, want one before and one after the restart", len(blocks))
 	}
 	c.follow(blocks[0], program, c.nodes[i])
+
 	others := slices.Delete(slices.Clone(c.nodes), i, i+1)
 	c.balance(others)
 	c.wasRedisLate() // the node's metrics are lost when it stops
@@ -193,16 +232,22 @@ func (c *upgradeCluster) replace(i int, program, version string) {
 	harness.WaitForMembers(t, others)
 
 	n := c.start(program, c.nodes[i].File, others)
-	c.nodes[i], c.versions[i] = n, version
+	c.nodes[i] = n
+	c.versions[i] = version
 	harness.WaitForMembers(t, c.nodes)
+
+	// The commands after the restart print the version of each node.
 	out := c.follow(blocks[1], program, n)
 	want := strings.Count(strings.Join(c.versions, " "), oldVersion)
 	if strings.Count(out, `"`+oldVersion+`"`) != want || strings.Count(out, `"`+newVersion+`"`) != len(c.nodes)-want {
 		t.Errorf("the commands of the guide print\n%s\nwant the versions %q", out, c.versions)
 	}
+
 	harness.WaitForRedis(t, n)
 	c.balance(c.nodes)
-	testutil.Eventually(t, "the new node serves the load", func() bool { return strings.Count(n.Log.String(), `"route":"/load"`) >= 10 })
+	testutil.Eventually(t, "the new node serves the load", func() bool {
+		return strings.Count(n.Log.String(), `"route":"/load"`) >= 10
+	})
 }
 
 // follow runs commands of the guide for a node, and returns their output.
@@ -232,6 +277,7 @@ func (c *upgradeCluster) stopDuringRequest(n *harness.Node) {
 		result <- harness.Load{Method: "POST", URLs: []string{n.URL("/slow")}, Count: 1, Rate: 1}.Run(t.Context())
 	}()
 	testutil.Eventually(t, "the upstream holds a request", func() bool { return c.slow.Count() > before })
+
 	n.Signal(syscall.SIGTERM)
 	testutil.Eventually(t, "the node has closed its port", func() bool {
 		conn, err := net.Dial("tcp", n.Addr)
@@ -240,6 +286,7 @@ func (c *upgradeCluster) stopDuringRequest(n *harness.Node) {
 		}
 		return err != nil
 	})
+
 	release()
 	if got, code := (<-result)[0], n.ExitCode(); got.Status != 200 || code != 0 {
 		t.Errorf("the node has ended with exit code %d, and its last request with %+v", code, got)
@@ -252,19 +299,28 @@ func (c *upgradeCluster) checkSharedState(via *harness.Node) {
 	t := c.t
 	t.Helper()
 	c.steps++
-	c.admin(via, "/auth/revocations", fmt.Sprintf(`{"jti": "stolen-%d"}`, c.steps))
+	c.postToAdmin(via, "/auth/revocations", fmt.Sprintf(`{"jti": "stolen-%d"}`, c.steps))
+
 	for _, n := range c.nodes {
 		at := fmt.Sprintf("with %q, %s ", c.versions, n.Addr)
 		for i := range c.steps {
 			jti := "stolen-" + strconv.Itoa(i+1)
-			testutil.Eventually(t, at+"rejects "+jti, func() bool { return n.Get("/step", authorization(t, "ann", jti)...).Status == 401 })
+			testutil.Eventually(t, at+"rejects "+jti, func() bool {
+				return n.Get("/step", authorization(t, "ann", jti)...).Status == 401
+			})
 		}
-		testutil.Eventually(t, at+"has the open breaker", func() bool { return n.Cluster().Breaker(c.stopped.Addr).State == "open" })
-		testutil.Eventually(t, at+"sees one configuration", func() bool { return n.Metrics().Sum("gateway_cluster_config_versions") == 1 })
+		testutil.Eventually(t, at+"has the open breaker", func() bool {
+			return n.Cluster().Breaker(c.stopped.Addr).State == "open"
+		})
+		testutil.Eventually(t, at+"sees one configuration", func() bool {
+			return n.Metrics().Sum("gateway_cluster_config_versions") == 1
+		})
 		if got := n.Metrics().Sum("gateway_cluster_rejected_total"); got != 0 {
 			t.Errorf("%shas rejected %v messages of other nodes", at, got)
 		}
 	}
+
+	// Each step has a new user. user-1 has used the limits up in the first step.
 	for _, path := range []string{"/bucket", "/quota"} {
 		if got := c.admitted(path, "user-"+strconv.Itoa(c.steps)); got != smallLimit && !c.wasRedisLate() {
 			t.Errorf("with %q, %s admits %d requests of a new user, want %d", c.versions, path, got, smallLimit)
@@ -297,7 +353,8 @@ func (c *upgradeCluster) admitted(path, user string) (count int) {
 	return count
 }
 
-func (c *upgradeCluster) admin(n *harness.Node, path, body string) {
+// postToAdmin sends a POST request that must succeed to the admin port of a node.
+func (c *upgradeCluster) postToAdmin(n *harness.Node, path, body string) {
 	c.t.Helper()
 	if resp := n.AdminRequest("POST", path, body); resp.Status != 200 {
 		c.t.Fatalf("with %q, POST %s: got %d %s", c.versions, path, resp.Status, resp.Body)

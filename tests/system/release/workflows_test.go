@@ -51,15 +51,22 @@ func workflowSteps(t *testing.T) []workflowStep {
 // The owner of an action can move a tag to other code, but not a commit.
 func TestActionsArePinned(t *testing.T) {
 	t.Parallel()
-	used := map[string]string{} // by the name of the action
+
+	fullHash := regexp.MustCompile(`^[0-9a-f]{40}$`)
+	used := map[string]string{} // the commit of each action, by its name
 	for _, step := range workflowSteps(t) {
-		if step.Uses == "" || strings.HasPrefix(step.Uses, "./") { // a workflow of this commit
+		if step.Uses == "" || strings.HasPrefix(step.Uses, "./") { // a command, or a workflow of this commit
 			continue
 		}
+
 		name, commit, _ := strings.Cut(step.Uses, "@")
-		if !regexp.MustCompile(`^[0-9a-f]{40}$`).MatchString(commit) || !strings.Contains(step.source, step.Uses+" # v") {
-			t.Errorf("got %s, want a full commit hash, and the version in a comment", step.Uses)
+		if !fullHash.MatchString(commit) {
+			t.Errorf("got %s, want a full commit hash", step.Uses)
 		}
+		if !strings.Contains(step.source, step.Uses+" # v") {
+			t.Errorf("got %s, want its version in a comment", step.Uses)
+		}
+
 		if other, ok := used[name]; ok && other != commit {
 			t.Errorf("%s is used with the commits %s and %s", name, other, commit)
 		}
@@ -67,31 +74,51 @@ func TestActionsArePinned(t *testing.T) {
 	}
 }
 
+// A step of the release workflow fails unless the tag is the version at the top of the changelog.
 func TestTagMustBeTheNewestVersion(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "the check of the tag", "bash")
+
 	steps := workflowSteps(t)
-	i := slices.IndexFunc(steps, func(step workflowStep) bool { return strings.HasPrefix(step.Name, "Check that the tag") })
+	i := slices.IndexFunc(steps, func(s workflowStep) bool { return strings.HasPrefix(s.Name, "Check that the tag") })
 	if i < 0 {
 		t.Fatal("no workflow checks the tag")
 	}
-	step := steps[i]
+	checkTag := steps[i].Run
 
-	dir := t.TempDir()
-	for _, c := range []struct {
-		changelog, tag string
-		ok             bool
+	tests := []struct {
+		name        string
+		changelog   string
+		tag         string
+		wantFailure bool
 	}{
-		{"# Changelog\n## 1.1.0\n### Added\n## 1.0.0\n", "v1.1.0", true},
-		{"# Changelog\n## 1.1.0\n### Added\n## 1.0.0\n", "v1.0.0", false},
-		{"# Changelog\n## Unreleased\n## 1.0.0\n", "v1.1.0", false},
-	} {
-		t.Run(testutil.CaseName(c.tag, c.changelog), func(t *testing.T) {
-			if err := os.WriteFile(filepath.Join(dir, "CHANGELOG.md"), []byte(c.changelog), 0o600); err != nil {
-				t.Fatal(err)
-			}
-			if out, err := shell(t, dir, step.Run, "GITHUB_REF_NAME="+c.tag); (err == nil) != c.ok {
-				t.Errorf("%+v: got %v %s", c, err, out)
+		{
+			name:      "the newest version",
+			changelog: "# Changelog\n## 1.1.0\n### Added\n## 1.0.0\n",
+			tag:       "v1.1.0",
+		},
+		{
+			name:        "an older version",
+			changelog:   "# Changelog\n## 1.1.0\n### Added\n## 1.0.0\n",
+			tag:         "v1.0.0",
+			wantFailure: true,
+		},
+		{
+			name:        "a version that is not in the changelog yet",
+			changelog:   "# Changelog\n## Unreleased\n## 1.0.0\n",
+			tag:         "v1.1.0",
+			wantFailure: true,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			dir := t.TempDir()
+			writeFile(t, filepath.Join(dir, "CHANGELOG.md"), test.changelog)
+
+			output, err := shell(t, dir, checkTag, "GITHUB_REF_NAME="+test.tag)
+
+			if (err != nil) != test.wantFailure {
+				t.Errorf("got the error %v, want a failure: %t\n%s", err, test.wantFailure, output)
 			}
 		})
 	}
