@@ -34,9 +34,10 @@ func TestDocumentedMakeTargetsExist(t *testing.T) {
 	t.Parallel()
 
 	makefile := read(t, "Makefile")
+	quotedValue := regexp.MustCompile(`'[^']*'`) // can have spaces, as in PACKAGES='./a ./b'
 
 	for _, command := range commandsInText(t, "make ") {
-		for _, word := range strings.Fields(command)[1:] {
+		for _, word := range strings.Fields(quotedValue.ReplaceAllString(command, ""))[1:] {
 			// A word is a target, as in "test:", or sets a variable, as in "VERSION ?=".
 			definition := "(?m)^" + word + ":"
 			if variable, _, found := strings.Cut(word, "="); found {
