@@ -14,7 +14,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -288,14 +287,21 @@ func TestUnknownProfileIsAnError(t *testing.T) {
 	}
 }
 
-// balance distributes requests to the nodes in turn and returns its URL.
+// balance starts a load balancer and returns its URL. It sends the requests for each path to the nodes in turn, so the
+// order in which two scenarios send their requests does not change how many each node gets.
 func balance(t *testing.T, nodes []*harness.Node) string {
 	t.Helper()
-	var next atomic.Int64
+	var mu sync.Mutex
+	requests := map[string]int{} // by path
+
 	server := httptest.NewServer(&httputil.ReverseProxy{
 		Transport: testutil.Client.Transport,
 		Rewrite: func(r *httputil.ProxyRequest) {
-			r.SetURL(&url.URL{Scheme: "http", Host: nodes[int(next.Add(1))%len(nodes)].Addr})
+			mu.Lock()
+			defer mu.Unlock()
+			path := r.In.URL.Path
+			requests[path]++
+			r.SetURL(&url.URL{Scheme: "http", Host: nodes[requests[path]%len(nodes)].Addr})
 		},
 	})
 	t.Cleanup(server.Close)
@@ -342,29 +348,32 @@ func TestSteadyLoadPassesOnTheShippedConfig(t *testing.T) {
 	}
 }
 
-// The script offers 30 requests to a limit of 20 that does not refill. Nodes that share the limit admit
-// 20 requests. Nodes that do not share it admit all. The limit is strict, because a node that gets its ten requests at
-// once, after a stall of the machine, would lease tokens that no later request uses.
+// The script sends 30 requests to each of two limits of 21 that do not refill, so each of three nodes gets 10. Nodes
+// that share the limit admit 7 each, and the script passes. Nodes that do not share it admit all, and the script fails.
+//
+// The nodes have no Redis, and divide the limit among them instead. A busy machine can exceed even the longest
+// redis.timeout_ms, and the count would then not be exact. TestRateLimitIsSharedByCluster covers sharing through Redis.
 func TestClusterLoadFindsNodesThatDoNotShareLimits(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "k6 scripts", "node")
 
+	// The script sends three times the rate, and expects a burst of 11, and 10 a second for 1 s.
 	env := []string{
 		"JWT_SECRET=" + harness.Secret,
 		"SECONDS=1",
-		"USER_RPS=10", "USER_BURST=10",
-		"IP_RPS=10", "IP_BURST=10",
+		"USER_RPS=10", "USER_BURST=11",
+		"IP_RPS=10", "IP_BURST=11",
 	}
 	config := harness.Config{Upstream: harness.StartUpstream(t).URL, Sections: `
 routes:
   - path: "/api/users/*"
     upstream: "${UPSTREAM}"
     auth_required: true
-    rate_limit: [{rate: 1, per: day, burst: 20, key_by: user, strict: true}]
+    rate_limit: [{rate: 1, per: day, burst: 21, key_by: user, strict: true}]
     retry: {attempts: 5}
   - path: "/api/public/*"
     upstream: "${UPSTREAM}"
-    rate_limit: [{rate: 1, per: day, burst: 20, key_by: ip, strict: true}]
+    rate_limit: [{rate: 1, per: day, burst: 21, key_by: ip, strict: true}]
     retry: {attempts: 5}
 `}
 
@@ -377,18 +386,12 @@ routes:
 		t.Errorf("nodes that do not share limits: missed %q, want both upper bounds:\n%s", missed, output)
 	}
 
-	testutil.Eventually(t, "Redis replies to everything in time", func() bool {
-		config.Redis = harness.StartRedis(t).Addr
-		nodes := harness.StartCluster(t, 3, config)
-		harness.WaitForRedis(t, nodes...)
-		missed, output = runScript(t, clusterScript, balance(t, nodes), env...)
-		late := 0.0
-		for _, n := range nodes {
-			late += n.Metrics().LateChecks()
-		}
-		return len(missed) == 0 || late == 0
+	// With min_nodes, a node keeps to its third even if its peers are too busy to answer its probes.
+	sharing := harness.StartClusterWith(t, 3, config, func(config harness.Config) *harness.Node {
+		return harness.Start(t, config.YAML(), "MIN_NODES=3")
 	})
+	missed, output = runScript(t, clusterScript, balance(t, sharing), env...)
 	if len(missed) > 0 {
-		t.Errorf("nodes that share limits: missed %q:\n%s", missed, output)
+		t.Errorf("nodes that share limits: missed %q, want none:\n%s", missed, output)
 	}
 }
