@@ -20,6 +20,8 @@ var (
 
 const maxFaults = 4 // at the same time
 
+// Under a random schedule of faults, repairs and changes, the cluster keeps the rules of the package comment. The
+// checkers judge each event as it is recorded, and settle checks the final state.
 func TestRandomFaults(t *testing.T) {
 	t.Parallel()
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
@@ -27,12 +29,16 @@ func TestRandomFaults(t *testing.T) {
 			c := startCluster(t)
 			random := rand.New(rand.NewPCG(seed, 0))
 			c.insist(c.nodes[0], c.addKey, c.addKey, c.addKey, c.revoke, c.blockUser, c.blockAddress, c.override)
+
+			// A change that is listed twice is drawn twice as often.
 			changes := []func(*machine) bool{
 				c.addKey, c.addKey, c.deleteKey, c.deleteKey, c.revoke, c.revoke, c.purge,
 				c.blockUser, c.blockAddress, c.override, c.deleteException, c.deleteException,
 			}
 			var repairs []func()
 			for range *steps {
+
+				// Of ten steps, about three are faults, two are repairs, one is a race, and the rest are changes.
 				switch dice := random.IntN(10); {
 				case dice < 3 && len(repairs) < maxFaults:
 					repairs = append(repairs, c.injectFault(random))
@@ -49,18 +55,22 @@ func TestRandomFaults(t *testing.T) {
 						change(m)
 					}
 				}
+
 				// Half of the steps follow at once, such as a crash right after an answer. A few pauses are long enough
 				// for the failure detector.
-				if pause := []time.Duration{0, 0, 0, 0, 0, 50, 200, 500, 1000, 4000}[random.IntN(10)]; pause > 0 {
+				pausesMS := []time.Duration{0, 0, 0, 0, 0, 50, 200, 500, 1000, 4000}
+				if pause := pausesMS[random.IntN(10)]; pause > 0 {
 					c.observe()
 					c.useLimits(pause * time.Millisecond)
 					c.observe()
 				}
 			}
+
 			for _, repair := range repairs {
 				repair()
 			}
 			c.settle()
+
 			c.insist(c.nodes[0], c.addKey) // the cluster still accepts changes
 			c.settle()
 		})
@@ -113,8 +123,8 @@ func (c *cluster) injectFault(random *rand.Rand) (repair func()) {
 	return func() { c.start(a) }
 }
 
-// The following sequences each restored access that an administrator had revoked.
-
+// A node that is cut off must not acknowledge a change that its restart then loses. This sequence once restored access
+// that an administrator had revoked. Each settle checks that all nodes keep what was acknowledged.
 func TestChangesOnAnIsolatedNodeThatRestarts(t *testing.T) {
 	c := startCluster(t)
 	g1 := c.nodes[0]
@@ -122,6 +132,8 @@ func TestChangesOnAnIsolatedNodeThatRestarts(t *testing.T) {
 	g3 := c.nodes[2]
 	c.insist(g1, c.addKey, c.addKey, c.addKey)
 	c.settle()
+
+	// g3 reaches nobody, so it cannot make these changes durable before it stops.
 	heal := c.cut(g3, g1, g2, c.redis)
 	c.deleteKey(g3)
 	c.revoke(g3)
@@ -140,16 +152,21 @@ func TestChangesOnAnIsolatedNodeThatRestarts(t *testing.T) {
 	c.settle()
 }
 
+// Nodes that start without Redis know no keys, revocations or blocks. They may answer 503, but must never show the old
+// state (rule 4). This sequence once restored access that an administrator had revoked.
 func TestGatewaysStartBeforeRedis(t *testing.T) {
 	c := startCluster(t)
 	c.insist(c.nodes[0], c.addKey, c.revoke, c.blockUser, c.blockAddress, c.override)
 	c.settle()
+
 	c.stop(syscall.SIGTERM, c.nodes...)
 	c.stop(syscall.SIGTERM, c.redis)
+
 	c.start(c.nodes...)
 	for _, m := range c.nodes {
 		c.observeUntilReady(m)
 	}
+
 	c.start(c.redis)
 	c.settle()
 }

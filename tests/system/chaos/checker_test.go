@@ -84,6 +84,7 @@ func newChecker() *checker {
 	}
 }
 
+// apply takes the next event of the history, and notes the rules that it breaks in c.violations.
 func (c *checker) apply(e event) {
 	switch e.action {
 	case "add", "delete", "revoke", "purge", "restrict", "expire", "rotate-out", "set", "unset":
@@ -102,6 +103,7 @@ func (c *checker) apply(e event) {
 	}
 }
 
+// violate notes a violation, unless it has been noted before.
 func (c *checker) violate(format string, args ...any) {
 	if text := fmt.Sprintf(format, args...); !slices.Contains(c.violations, text) {
 		c.violations = append(c.violations, text)
@@ -214,12 +216,15 @@ func (c *checker) differences() (found []string) {
 		for _, subject := range slices.Sorted(maps.Keys(c.running[node])) {
 			seen := c.running[node][subject]
 			other, isKnown := first[subject]
-			broken := slices.IndexFunc(c.promises, func(p *promise) bool { return p.subject == subject && !p.isKeptBy(seen) })
+			broken := slices.IndexFunc(c.promises, func(p *promise) bool {
+				return p.subject == subject && !p.isKeptBy(seen)
+			})
 			switch {
 			case !seen.isAnswer():
 				found = append(found, fmt.Sprintf("%q after the last fault: the node is not available", seen))
 			case broken >= 0:
-				found = append(found, fmt.Sprintf("%q after the last fault: %q is lost", seen, c.promises[broken].event))
+				lost := c.promises[broken].event
+				found = append(found, fmt.Sprintf("%q after the last fault: %q is lost", seen, lost))
 			case !isKnown:
 				first[subject] = seen
 			case strings.HasPrefix(subject, "page-"): // without a purge, each cache may keep what it has

@@ -54,12 +54,14 @@ type cluster struct {
 	workload
 }
 
-// startCluster returns three nodes that are ready.
+// startCluster returns three nodes that are ready, and makes the test parallel. From then on, the checkers judge every
+// event by the rules of the package comment, so a test needs no assertions of its own.
 func startCluster(t *testing.T) *cluster {
 	if *binary == "" {
 		t.Skip("make test-chaos runs this test")
 	}
 	t.Parallel()
+
 	c := &cluster{t: t, checker: newChecker(), limits: newLimitChecker()}
 	var err error
 	c.dir, err = os.MkdirTemp("", "chaos-")
@@ -67,26 +69,29 @@ func startCluster(t *testing.T) *cluster {
 	c.history, err = os.Create(filepath.Join(c.dir, "history"))
 	c.must(err)
 	t.Cleanup(c.report)
+
 	c.startUpstream()
 	c.redis = c.newRedis()
 	c.network = harness.StartTopology(t, 3, harness.Config{
 		Server:       "drain_delay_ms: 0, trusted_proxies: [127.0.0.1]",
 		Token:        adminToken,
-		More:         `log: {access: "off"}`,
 		RedisTimeout: 500,
 		RedisMore:    "min_nodes: 3",
-		Routes:       c.routes(),
+		Upstream:     c.upstream,
+		Sections:     sections,
 	})
 	c.network.RelayRedis(t, c.redis.addr)
 	for i, config := range c.network.Configs {
 		c.nodes = append(c.nodes, c.newGateway(fmt.Sprint("g", 1+i), config))
 	}
+
 	c.start(c.redis)
 	c.start(c.nodes...)
 	c.settle()
 	return c
 }
 
+// must ends the test if there is an error.
 func (c *cluster) must(err error) {
 	c.t.Helper()
 	if err != nil {
@@ -94,6 +99,7 @@ func (c *cluster) must(err error) {
 	}
 }
 
+// await ends the test unless the condition becomes true.
 func (c *cluster) await(what string, condition func() bool) {
 	c.t.Helper()
 	if !harness.Poll(patience, pollInterval, condition) {
@@ -101,6 +107,7 @@ func (c *cluster) await(what string, condition func() bool) {
 	}
 }
 
+// record adds an event to the history, and gives it to both checkers.
 func (c *cluster) record(e event) {
 	fmt.Fprintln(c.history, time.Now().Format("15:04:05.000"), e)
 	before := len(c.checker.violations)
@@ -111,12 +118,14 @@ func (c *cluster) record(e event) {
 	}
 }
 
+// report fails the test for each broken rule. It keeps the history and the logs only if the test has failed.
 func (c *cluster) report() {
 	c.history.Close()
 	for _, violation := range c.checker.violations {
 		c.t.Error(violation)
 	}
-	c.t.Logf("%d promises checked to the end, %d until their last known copy was lost", len(c.checker.promises), c.checker.released)
+	c.t.Logf("%d promises checked to the end, %d until their last known copy was lost",
+		len(c.checker.promises), c.checker.released)
 	if c.t.Failed() {
 		c.t.Logf("the history and the logs are in %s", c.dir)
 	} else {
@@ -158,11 +167,13 @@ func (c *cluster) newRedis() *machine {
 	return m
 }
 
+// launch starts a process without recording that.
 func (c *cluster) launch(m *machine) {
 	m.process = m.spawn()
 	c.t.Cleanup(func() { c.terminate(m, syscall.SIGKILL) })
 }
 
+// terminate ends a process and waits for it, without recording that.
 func (c *cluster) terminate(m *machine, signal syscall.Signal) {
 	if m.process == nil {
 		return
@@ -187,6 +198,7 @@ func (c *cluster) start(machines ...*machine) {
 	}
 }
 
+// stop ends the processes with a signal. Their disks stay.
 func (c *cluster) stop(signal syscall.Signal, machines ...*machine) {
 	for _, m := range machines {
 		if m.process != nil {
@@ -198,6 +210,7 @@ func (c *cluster) stop(signal syscall.Signal, machines ...*machine) {
 	}
 }
 
+// loseDisk kills the processes and deletes their data. It does not start them again.
 func (c *cluster) loseDisk(machines ...*machine) {
 	for _, m := range machines {
 		c.stop(syscall.SIGKILL, m)
@@ -206,6 +219,7 @@ func (c *cluster) loseDisk(machines ...*machine) {
 	}
 }
 
+// setPaused freezes a process with SIGSTOP, or lets it continue.
 func (c *cluster) setPaused(m *machine, paused bool) {
 	if m.process == nil || m.paused == paused {
 		return

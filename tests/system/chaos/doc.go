@@ -32,7 +32,8 @@
 //     quota, it admits one request, whenever it has read it, and the tokens that it has not refunded yet.
 //  8. Redis grants no more permits than the limit, and a node that decides alone no more than a third.
 //  9. The first request of a caller is admitted.
-//  10. A quota is called exceeded only if it may be used up. Otherwise the code is quota-unavailable, with Retry-After 5.
+//  10. A quota is called exceeded only if it may be used up. Otherwise the code is quota-unavailable, with
+//     Retry-After 5.
 //
 // What depends on time is left to `make bench-accuracy`: refills, callers who stay with one node, and how soon nodes
 // restore an empty Redis.

@@ -11,10 +11,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// overrideRoute has a rate that no probe uses up. Its responses show the caller's number.
-const overrideRoute = `path: /override, auth_required: true, respond: {}, ` +
-	`rate_limit: {name: override, key_by: user, rps: 1000}`
-
 // exception is a block or an override.
 type exception struct {
 	subject  string
@@ -22,17 +18,20 @@ type exception struct {
 	caller   string // the JSON fields that identify it
 }
 
+// blockUser blocks a new user.
 func (c *cluster) blockUser(m *machine) bool {
 	p := c.newUserProbe("user", "/private")
 	return c.setException(m, p, exception{p.subject, "/blocks", fmt.Sprintf(`"user": %q`, p.subject)}, "")
 }
 
+// blockAddress blocks a new address.
 func (c *cluster) blockAddress(m *machine) bool {
 	p := c.newUserProbe("address", "/private")
 	p.address = fmt.Sprintf("10.1.%d.%d", c.serial/256, c.serial%256)
 	return c.setException(m, p, exception{p.subject, "/blocks", fmt.Sprintf(`"address": %q`, p.address)}, "")
 }
 
+// override raises the rate of a new user to overriddenRate.
 func (c *cluster) override(m *machine) bool {
 	p := c.newUserProbe("override", "/override")
 	e := exception{p.subject, "/overrides", fmt.Sprintf(`"limit": "override", "key": %q`, p.subject)}
@@ -70,7 +69,8 @@ func (c *cluster) deleteException(m *machine) bool {
 	return ok
 }
 
-// A short random schedule may not set and delete each kind of exception.
+// Blocks, overrides and their deletions hold as long as one copy survives. A short random schedule may not set and
+// delete each kind. Each settle checks the rules of the package comment.
 func TestBlocksAndOverridesOutliveAllButOneCopy(t *testing.T) {
 	c := startCluster(t)
 	g1 := c.nodes[0]
@@ -96,6 +96,7 @@ func TestBlocksAndOverridesOutliveAllButOneCopy(t *testing.T) {
 	c.start(g3)
 	c.settle()
 
+	// All nodes crash at once.
 	c.stop(syscall.SIGKILL, c.nodes...)
 	c.start(c.nodes...)
 	c.settle()

@@ -6,74 +6,388 @@ import (
 	"testing"
 )
 
+// The checker must find each broken rule from 1 to 5 of the package comment, and raise no false alarm. Otherwise the
+// tests with real processes would prove nothing.
 func TestChecker(t *testing.T) {
 	const (
 		lost      = "is lost"
 		cameBack  = "had already applied"
 		notLoaded = "has started after"
-		revoked   = "g1 revoke token-1 200; "
-		deleted   = "g1 add key-1 201; g1 delete key-1 200; "
-		narrowed  = "g1 add key-1 201; g1 restrict key-1.scope 200; "
-		rotated   = "g1 add key-1 201; g1 add secret-2 200; g1 rotate-out key-1 200; "
-		blocked   = "g1 set user-1 200; "
-		unblocked = blocked + "g1 unset user-1 200; "
-		raised    = "g1 set override-1 200; "
-		onlyOnG1  = "g1 add key-1 201; redis loses-disk; "
-		coldStart = "g1 stops; g2 stops; redis stops; g1 starts; "
-		settled   = "; test settled"
 	)
-	// Each history begins with two running nodes. want is a part of the only violation, or "" for none.
-	for name, c := range map[string]struct{ history, want string }{
-		"a node may be behind":     {revoked + "g2 sees token-1 200; g2 sees token-1 401" + settled, ""},
-		"but not for good":         {revoked + "g2 sees token-1 200" + settled, lost},
-		"a revocation comes back":  {revoked + "g2 sees token-1 401; g2 sees token-1 200", cameBack},
-		"202 promises nothing":     {"g1 revoke token-1 202; g1 sees token-1 200" + settled, ""},
-		"but nodes must agree":     {"g1 revoke token-1 202; g1 sees token-1 401; g2 sees token-1 200" + settled, "but"},
-		"503 must end":             {"g1 sees token-1 503" + settled, "not available"},
-		"Redis has a copy":         {deleted + "g1 stops; g2 sees key-1 200" + settled, lost},
-		"the node has a copy":      {deleted + "redis loses-disk; g2 sees key-1 200" + settled, lost},
-		"no copy survives":         {deleted + "redis loses-disk; g1 stops; g2 sees key-1 200" + settled, ""},
-		"a tombstone has spread":   {deleted + "g2 sees key-1 200; g2 sees key-1 401; redis loses-disk; g1 stops; g2 sees key-1 200", cameBack},
-		"401 is no tombstone":      {deleted + "g2 sees key-1 401; g2 sees key-1 200", ""},
-		"a deletion may have run":  {"g1 add key-1 201; g1 delete key-1 0; g1 sees key-1 401" + settled, ""},
-		"404 deletes nothing":      {onlyOnG1 + "g2 delete key-1 404; g1 sees key-1 401", cameBack},
-		"404 for a key in Redis":   {"g1 add key-1 201; g2 delete key-1 404", "Redis has"},
-		"a scope comes back":       {narrowed + "g2 sees key-1.scope 403; g2 sees key-1.scope 200", cameBack},
-		"a scope stays":            {narrowed + "g2 sees key-1.scope 200" + settled, lost},
-		"401 is no restriction":    {narrowed + "g2 sees key-1.scope 401; g2 sees key-1.scope 200", ""},
-		"an expiry is undone":      {"g1 add key-1 201; g1 expire key-1 200; g1 sees key-1 200", cameBack},
-		"a secret comes back":      {rotated + "g1 sees key-1 401; g1 sees key-1 200", cameBack},
-		"a secret is missed":       {rotated + "g2 rotate-out secret-2 200; g1 sees secret-2 200" + settled, lost},
-		"the new secret is ended":  {rotated + "g2 sees secret-2 401" + settled, lost},
-		"failover keeps old write": {revoked + "redis lags; redis fails-over; g1 stops; g2 sees token-1 200" + settled, lost},
-		"failover loses new write": {"redis lags; " + revoked + "redis fails-over; g1 stops; g2 sees token-1 200" + settled, ""},
-		"cold start with 503":      {revoked + coldStart + "g1 sees token-1 503", ""},
-		"cold start fails open":    {revoked + coldStart + "g1 sees token-1 200", notLoaded},
-		"cold start refuses a key": {"g1 add key-1 201; " + coldStart + "g1 sees key-1 401", notLoaded},
-		"start beside a laggard":   {revoked + "g1 stops; g1 starts; g1 sees token-1 200", ""},
-		"start with empty Redis":   {revoked + "g2 stops; g2 starts; redis loses-disk; g2 sees token-1 200", ""},
-		"a purge is lost":          {"g1 purge page-1 200 1; g2 sees page-1 200 0" + settled, lost},
-		"a cache miss is no copy":  {"g1 purge page-1 200 1; g2 sees page-1 200 1; g1 stops; redis loses-disk; g3 starts; g3 sees page-1 200 0" + settled, ""},
 
-		"a block spreads":            {blocked + "g2 sees user-1 200; g2 sees user-1 403" + settled, ""},
-		"a block is lost":            {blocked + "g2 sees user-1 200" + settled, lost},
-		"cold start without a block": {blocked + coldStart + "g1 sees user-1 200", notLoaded},
-		"404 for a block in Redis":   {blocked + "g2 unset user-1 404", "Redis has"},
-		"a block comes back":         {unblocked + "g2 sees user-1 403; g2 sees user-1 200; g2 sees user-1 403", cameBack},
-		"a block arrives late":       {unblocked + "g2 sees user-1 200; g2 sees user-1 200; g2 sees user-1 403", ""},
-		"an override is undone":      {raised + "g2 sees override-1 200 2000; g2 sees override-1 200 1000", cameBack},
-		"an override stays":          {raised + "g1 unset override-1 200; g2 sees override-1 200 2000" + settled, lost},
-	} {
-		t.Run(name, func(t *testing.T) {
+	// Each history begins with the nodes g1 and g2 running. A line is an [event]: actor, action, subject, HTTP status
+	// and version. "g2 sees token-1 200" is a request with that token which g2 accepts. "test settled" says that all
+	// faults are over, and that the nodes have had time to converge.
+	tests := []struct {
+		name    string
+		history string
+		want    string // a part of the only violation; empty: there is none
+	}{
+		{
+			name: "a node may be behind for a while",
+			history: `
+				g1 revoke token-1 200
+				g2 sees token-1 200
+				g2 sees token-1 401
+				test settled`,
+		},
+		{
+			name: "a node must not stay behind",
+			history: `
+				g1 revoke token-1 200
+				g2 sees token-1 200
+				test settled`,
+			want: lost,
+		},
+		{
+			name: "a revoked token must not work again",
+			history: `
+				g1 revoke token-1 200
+				g2 sees token-1 401
+				g2 sees token-1 200`,
+			want: cameBack,
+		},
+		{
+			name: "202 promises nothing",
+			history: `
+				g1 revoke token-1 202
+				g1 sees token-1 200
+				test settled`,
+		},
+		{
+			name: "nodes must agree even after a 202",
+			history: `
+				g1 revoke token-1 202
+				g1 sees token-1 401
+				g2 sees token-1 200
+				test settled`,
+			want: "but",
+		},
+		{
+			name: "503 must end after the last fault",
+			history: `
+				g1 sees token-1 503
+				test settled`,
+			want: "not available",
+		},
+		{
+			name: "a deletion must survive while Redis has a copy",
+			history: `
+				g1 add key-1 201
+				g1 delete key-1 200
+				g1 stops
+				g2 sees key-1 200
+				test settled`,
+			want: lost,
+		},
+		{
+			name: "a deletion must survive while the node has a copy",
+			history: `
+				g1 add key-1 201
+				g1 delete key-1 200
+				redis loses-disk
+				g2 sees key-1 200
+				test settled`,
+			want: lost,
+		},
+		{
+			name: "a deletion may be lost with its last copy",
+			history: `
+				g1 add key-1 201
+				g1 delete key-1 200
+				redis loses-disk
+				g1 stops
+				g2 sees key-1 200
+				test settled`,
+		},
+		{
+			name: "a node that is seen to apply a deletion has a copy",
+			history: `
+				g1 add key-1 201
+				g1 delete key-1 200
+				g2 sees key-1 200
+				g2 sees key-1 401
+				redis loses-disk
+				g1 stops
+				g2 sees key-1 200`,
+			want: cameBack,
+		},
+		{
+			name: "a 401 from a node that never knew the key proves no copy",
+			history: `
+				g1 add key-1 201
+				g1 delete key-1 200
+				g2 sees key-1 401
+				g2 sees key-1 200`,
+		},
+		{
+			name: "a deletion without a response may have run",
+			history: `
+				g1 add key-1 201
+				g1 delete key-1 0
+				g1 sees key-1 401
+				test settled`,
+		},
+		{
+			name: "a deletion that gets a 404 must delete nothing",
+			history: `
+				g1 add key-1 201
+				redis loses-disk
+				g2 delete key-1 404
+				g1 sees key-1 401`,
+			want: cameBack,
+		},
+		{
+			name: "a deletion must not get a 404 while Redis has the key",
+			history: `
+				g1 add key-1 201
+				g2 delete key-1 404`,
+			want: "Redis has",
+		},
+		{
+			name: "a removed scope must not come back",
+			history: `
+				g1 add key-1 201
+				g1 restrict key-1.scope 200
+				g2 sees key-1.scope 403
+				g2 sees key-1.scope 200`,
+			want: cameBack,
+		},
+		{
+			name: "a removed scope must not stay",
+			history: `
+				g1 add key-1 201
+				g1 restrict key-1.scope 200
+				g2 sees key-1.scope 200
+				test settled`,
+			want: lost,
+		},
+		{
+			name: "a 401 does not prove that a node knows a restriction",
+			history: `
+				g1 add key-1 201
+				g1 restrict key-1.scope 200
+				g2 sees key-1.scope 401
+				g2 sees key-1.scope 200`,
+		},
+		{
+			name: "an expired key must not work",
+			history: `
+				g1 add key-1 201
+				g1 expire key-1 200
+				g1 sees key-1 200`,
+			want: cameBack,
+		},
+		{
+			name: "a secret that was rotated out must not work again",
+			history: `
+				g1 add key-1 201
+				g1 add secret-2 200
+				g1 rotate-out key-1 200
+				g1 sees key-1 401
+				g1 sees key-1 200`,
+			want: cameBack,
+		},
+		{
+			name: "a second rotation must end the secret of the first",
+			history: `
+				g1 add key-1 201
+				g1 add secret-2 200
+				g1 rotate-out key-1 200
+				g2 rotate-out secret-2 200
+				g1 sees secret-2 200
+				test settled`,
+			want: lost,
+		},
+		{
+			name: "the new secret of a rotation must work",
+			history: `
+				g1 add key-1 201
+				g1 add secret-2 200
+				g1 rotate-out key-1 200
+				g2 sees secret-2 401
+				test settled`,
+			want: lost,
+		},
+		{
+			name: "a failover must keep a write that the replica has",
+			history: `
+				g1 revoke token-1 200
+				redis lags
+				redis fails-over
+				g1 stops
+				g2 sees token-1 200
+				test settled`,
+			want: lost,
+		},
+		{
+			name: "a failover may lose a write that the replica lacks",
+			history: `
+				redis lags
+				g1 revoke token-1 200
+				redis fails-over
+				g1 stops
+				g2 sees token-1 200
+				test settled`,
+		},
+		{
+			name: "a node may answer 503 after a cold start",
+			history: `
+				g1 revoke token-1 200
+				g1 stops
+				g2 stops
+				redis stops
+				g1 starts
+				g1 sees token-1 503`,
+		},
+		{
+			name: "a node must not accept a revoked token after a cold start",
+			history: `
+				g1 revoke token-1 200
+				g1 stops
+				g2 stops
+				redis stops
+				g1 starts
+				g1 sees token-1 200`,
+			want: notLoaded,
+		},
+		{
+			name: "a node must not refuse a valid key after a cold start",
+			history: `
+				g1 add key-1 201
+				g1 stops
+				g2 stops
+				redis stops
+				g1 starts
+				g1 sees key-1 401`,
+			want: notLoaded,
+		},
+		{
+			name: "a node that starts may load the old state from a node that is behind",
+			history: `
+				g1 revoke token-1 200
+				g1 stops
+				g1 starts
+				g1 sees token-1 200`,
+		},
+		{
+			name: "a node that starts may find an empty Redis",
+			history: `
+				g1 revoke token-1 200
+				g2 stops
+				g2 starts
+				redis loses-disk
+				g2 sees token-1 200`,
+		},
+		{
+			name: "a purge must reach every node",
+			history: `
+				g1 purge page-1 200 1
+				g2 sees page-1 200 0
+				test settled`,
+			want: lost,
+		},
+		{
+			name: "a cache miss proves no copy of a purge",
+			history: `
+				g1 purge page-1 200 1
+				g2 sees page-1 200 1
+				g1 stops
+				redis loses-disk
+				g3 starts
+				g3 sees page-1 200 0
+				test settled`,
+		},
+		{
+			name: "a block may take a while to spread",
+			history: `
+				g1 set user-1 200
+				g2 sees user-1 200
+				g2 sees user-1 403
+				test settled`,
+		},
+		{
+			name: "a block must reach every node",
+			history: `
+				g1 set user-1 200
+				g2 sees user-1 200
+				test settled`,
+			want: lost,
+		},
+		{
+			name: "a node must not ignore a block after a cold start",
+			history: `
+				g1 set user-1 200
+				g1 stops
+				g2 stops
+				redis stops
+				g1 starts
+				g1 sees user-1 200`,
+			want: notLoaded,
+		},
+		{
+			name: "an unblock must not get a 404 while Redis has the block",
+			history: `
+				g1 set user-1 200
+				g2 unset user-1 404`,
+			want: "Redis has",
+		},
+		{
+			name: "a deleted block must not come back",
+			history: `
+				g1 set user-1 200
+				g1 unset user-1 200
+				g2 sees user-1 403
+				g2 sees user-1 200
+				g2 sees user-1 403`,
+			want: cameBack,
+		},
+		{
+			name: "a deleted block may arrive late at a node that never had it",
+			history: `
+				g1 set user-1 200
+				g1 unset user-1 200
+				g2 sees user-1 200
+				g2 sees user-1 200
+				g2 sees user-1 403`,
+		},
+		{
+			name: "an override must not be undone",
+			history: `
+				g1 set override-1 200
+				g2 sees override-1 200 2000
+				g2 sees override-1 200 1000`,
+			want: cameBack,
+		},
+		{
+			name: "a deleted override must not stay",
+			history: `
+				g1 set override-1 200
+				g1 unset override-1 200
+				g2 sees override-1 200 2000
+				test settled`,
+			want: lost,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			checker := newChecker()
-			for line := range strings.SplitSeq("g1 starts; g2 starts; "+c.history, ";") {
+			checker.apply(event{actor: "g1", action: "starts"})
+			checker.apply(event{actor: "g2", action: "starts"})
+
+			for line := range strings.Lines(strings.TrimSpace(test.history)) {
 				var e event
-				_, _ = fmt.Sscan(line, &e.actor, &e.action, &e.subject, &e.status, &e.version) // the last fields are optional
+				// The last fields are optional.
+				_, _ = fmt.Sscan(line, &e.actor, &e.action, &e.subject, &e.status, &e.version)
 				checker.apply(e)
 			}
+
 			got := checker.violations
-			if (c.want == "" && len(got) > 0) || (c.want != "" && (len(got) != 1 || !strings.Contains(got[0], c.want))) {
-				t.Errorf("got %q, want %q", got, c.want)
+			if test.want == "" && len(got) > 0 {
+				t.Errorf("got %q, want no violation", got)
+			}
+			if test.want != "" && (len(got) != 1 || !strings.Contains(got[0], test.want)) {
+				t.Errorf("got %q, want one violation with %q", got, test.want)
 			}
 		})
 	}

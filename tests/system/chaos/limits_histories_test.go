@@ -2,67 +2,296 @@ package chaos
 
 import (
 	"fmt"
-	"strconv"
 	"strings"
 	"testing"
 )
 
+// The checker of limits must find each broken rule from 6 to 10 of the package comment, and raise no false alarm. There
+// are three nodes, the quota and the burst are 30, and there are 6 permits.
 func TestLimitChecker(t *testing.T) {
 	const (
-		usedUp  = "tokens are used"
-		share   = "its share"
-		all     = "30 g1 quota redis; "
-		outage  = "redis stops; "
-		newDisk = "redis stops; redis loses-disk; redis starts; "
-		full    = "3 g1 permits redis; 3 g2 permits redis; "
+		usedUp = "tokens are used"
+		share  = "its share"
 	)
-	// "3 g1 quota redis" is three decisions, which admit the request unless a code follows. want is a part of the
-	// violation, which must be in the last decision, or "" for none.
-	for name, c := range map[string]struct{ history, want string }{
-		"the whole quota":            {all + "1 g2 quota redis quota-exceeded", ""},
-		"one more":                   {all + "1 g2 quota redis", usedUp},
-		"leases count":               {"10 g1 rate redis; 10 g1 rate lease; 11 g2 rate redis", usedUp},
-		"a restart keeps the data":   {all + outage + "redis starts; 1 g2 quota redis", usedUp},
-		"a known caller":             {"12 g1 quota redis; " + outage + "2 g1 quota local", share},
-		"an unknown caller":          {all + outage + "2 g2 quota local", share},
-		"behind a cut link":          {"g1 loses-link redis; 2 g1 quota local", share},
-		"while Redis hangs":          {"redis pauses; 2 g1 quota local", share},
-		"a rate starts full":         {outage + "11 g1 rate local", share},
-		"a lease is not shared":      {"1 g1 rate redis; 2 g1 rate lease; " + outage + "10 g1 rate local", ""},
-		"a lease is bounded":         {"1 g1 rate redis; 2 g1 rate lease; " + outage + "14 g1 rate local", share},
-		"a known, used-up quota":     {all + outage + "1 g1 quota local", usedUp},
-		"a restart grants it again":  {outage + "1 g1 quota local; g1 stops; g1 starts; 1 g1 quota local", ""},
-		"a busy machine":             {"20 g1 quota local", ""},
-		"a late reply":               {"1 g1 quota local; " + outage + "2 g1 quota local", share},
-		"a late refund":              {"1 g1 quota local; 1 g1 quota local quota-unavailable 5; " + outage + "3 g1 quota local", share},
-		"a second outage":            {"1 g1 rate redis; " + outage + "10 g1 rate local; redis starts; " + outage + "8 g1 rate local", share},
-		"debts are charged":          {"1 g1 quota redis; " + outage + "1 g1 quota local; redis starts; 29 g1 quota redis", usedUp},
-		"a node restores":            {all + newDisk + "1 g1 quota redis", usedUp},
-		"also for others":            {all + newDisk + "1 g1 quota redis quota-exceeded; 1 g2 quota redis", usedUp},
-		"nobody knows the caller":    {all + "g1 stops; " + newDisk + "30 g2 quota redis", ""},
-		"a failover ends the outage": {"redis lags; redis stops; redis fails-over; 2 g1 quota local", ""},
-		"too many permits":           {full + "1 g3 permits redis", "in use"},
-		"a share of the permits":     {full + outage + "3 g3 permits local", share},
-		"permits end with the node":  {full + "g1 stops; 3 g3 permits redis", ""},
-		"permits in an empty Redis":  {full + newDisk + "7 g3 permits redis", "in use"},
-		"a new caller is rejected":   {outage + "1 g1 quota local quota-unavailable 5", "first request"},
-		"only the share is used up":  {outage + "1 g1 quota local; 1 g1 quota local quota-unavailable 5", ""},
-		"but is called the quota":    {outage + "1 g1 quota local; 1 g1 quota local quota-exceeded", "not used up"},
-		"or takes a month":           {outage + "1 g1 quota local; 1 g1 quota local quota-unavailable 470195", "Retry-After"},
-		"a rate has its own code":    {"1 g1 rate redis; 1 g1 rate redis quota-exceeded", "no such code"},
-	} {
-		t.Run(name, func(t *testing.T) {
+
+	// A line is a fault or a repair, or else equal [decision] values with their number: the node, the limit, who has
+	// decided (redis, lease or local), the result, and any Retry-After.
+	tests := []struct {
+		name    string
+		history string
+		want    string // a part of the violation, which must be in the very last decision; empty: there is none
+	}{
+		{
+			name: "the whole quota may be used",
+			history: `
+				30x g1 decides quota redis admitted
+				1x g2 decides quota redis quota-exceeded`,
+		},
+		{
+			name: "one more than the quota is too many",
+			history: `
+				30x g1 decides quota redis admitted
+				1x g2 decides quota redis admitted`,
+			want: usedUp,
+		},
+		{
+			name: "tokens from a lease count too",
+			history: `
+				10x g1 decides rate redis admitted
+				10x g1 decides rate lease admitted
+				11x g2 decides rate redis admitted`,
+			want: usedUp,
+		},
+		{
+			name: "a restart of Redis keeps its data",
+			history: `
+				30x g1 decides quota redis admitted
+				redis stops
+				redis starts
+				1x g2 decides quota redis admitted`,
+			want: usedUp,
+		},
+		{
+			name: "a node alone admits one request of a known caller's quota",
+			history: `
+				12x g1 decides quota redis admitted
+				redis stops
+				2x g1 decides quota local admitted`,
+			want: share,
+		},
+		{
+			name: "a node alone admits one request of an unknown caller's quota",
+			history: `
+				30x g1 decides quota redis admitted
+				redis stops
+				2x g2 decides quota local admitted`,
+			want: share,
+		},
+		{
+			name: "a node behind a cut link is alone",
+			history: `
+				g1 loses-link redis
+				2x g1 decides quota local admitted`,
+			want: share,
+		},
+		{
+			name: "a node is alone while Redis hangs",
+			history: `
+				redis pauses
+				2x g1 decides quota local admitted`,
+			want: share,
+		},
+		{
+			name: "a node alone admits a third of a full burst",
+			history: `
+				redis stops
+				11x g1 decides rate local admitted`,
+			want: share,
+		},
+		{
+			name: "a node alone may use its lease besides its share",
+			history: `
+				1x g1 decides rate redis admitted
+				2x g1 decides rate lease admitted
+				redis stops
+				10x g1 decides rate local admitted`,
+		},
+		{
+			name: "a lease adds only a few tokens to the share",
+			history: `
+				1x g1 decides rate redis admitted
+				2x g1 decides rate lease admitted
+				redis stops
+				14x g1 decides rate local admitted`,
+			want: share,
+		},
+		{
+			name: "a node alone must not admit a quota that it knows to be used up",
+			history: `
+				30x g1 decides quota redis admitted
+				redis stops
+				1x g1 decides quota local admitted`,
+			want: usedUp,
+		},
+		{
+			name: "a node that restarts gets its share again",
+			history: `
+				redis stops
+				1x g1 decides quota local admitted
+				g1 stops
+				g1 starts
+				1x g1 decides quota local admitted`,
+		},
+		{
+			name: "a busy node may decide locally without any fault",
+			history: `
+				20x g1 decides quota local admitted`,
+		},
+		{
+			name: "a late reply before the outage does not add to the share",
+			history: `
+				1x g1 decides quota local admitted
+				redis stops
+				2x g1 decides quota local admitted`,
+			want: share,
+		},
+		{
+			name: "a pending refund adds only one token to the share",
+			history: `
+				1x g1 decides quota local admitted
+				1x g1 decides quota local quota-unavailable 5
+				redis stops
+				3x g1 decides quota local admitted`,
+			want: share,
+		},
+		{
+			name: "the share of a second outage is a third of what is left",
+			history: `
+				1x g1 decides rate redis admitted
+				redis stops
+				10x g1 decides rate local admitted
+				redis starts
+				redis stops
+				8x g1 decides rate local admitted`,
+			want: share,
+		},
+		{
+			name: "what a node has admitted alone counts when Redis is back",
+			history: `
+				1x g1 decides quota redis admitted
+				redis stops
+				1x g1 decides quota local admitted
+				redis starts
+				29x g1 decides quota redis admitted`,
+			want: usedUp,
+		},
+		{
+			name: "a node restores its count in an empty Redis",
+			history: `
+				30x g1 decides quota redis admitted
+				redis stops
+				redis loses-disk
+				redis starts
+				1x g1 decides quota redis admitted`,
+			want: usedUp,
+		},
+		{
+			name: "a restored count holds for other nodes too",
+			history: `
+				30x g1 decides quota redis admitted
+				redis stops
+				redis loses-disk
+				redis starts
+				1x g1 decides quota redis quota-exceeded
+				1x g2 decides quota redis admitted`,
+			want: usedUp,
+		},
+		{
+			name: "a quota starts again if nobody knows the caller",
+			history: `
+				30x g1 decides quota redis admitted
+				g1 stops
+				redis stops
+				redis loses-disk
+				redis starts
+				30x g2 decides quota redis admitted`,
+		},
+		{
+			name: "a failover ends the outage",
+			history: `
+				redis lags
+				redis stops
+				redis fails-over
+				2x g1 decides quota local admitted`,
+		},
+		{
+			name: "Redis must not grant more permits than the limit",
+			history: `
+				3x g1 decides permits redis admitted
+				3x g2 decides permits redis admitted
+				1x g3 decides permits redis admitted`,
+			want: "in use",
+		},
+		{
+			name: "a node alone grants a third of the permits",
+			history: `
+				3x g1 decides permits redis admitted
+				3x g2 decides permits redis admitted
+				redis stops
+				3x g3 decides permits local admitted`,
+			want: share,
+		},
+		{
+			name: "permits end with their node",
+			history: `
+				3x g1 decides permits redis admitted
+				3x g2 decides permits redis admitted
+				g1 stops
+				3x g3 decides permits redis admitted`,
+		},
+		{
+			name: "an empty Redis must not grant more permits than the limit",
+			history: `
+				3x g1 decides permits redis admitted
+				3x g2 decides permits redis admitted
+				redis stops
+				redis loses-disk
+				redis starts
+				7x g3 decides permits redis admitted`,
+			want: "in use",
+		},
+		{
+			name: "the first request of a caller must not be rejected",
+			history: `
+				redis stops
+				1x g1 decides quota local quota-unavailable 5`,
+			want: "first request",
+		},
+		{
+			name: "a used-up share is quota-unavailable",
+			history: `
+				redis stops
+				1x g1 decides quota local admitted
+				1x g1 decides quota local quota-unavailable 5`,
+		},
+		{
+			name: "a used-up share must not be called quota-exceeded",
+			history: `
+				redis stops
+				1x g1 decides quota local admitted
+				1x g1 decides quota local quota-exceeded`,
+			want: "not used up",
+		},
+		{
+			name: "a used-up share must not make the caller wait for days",
+			history: `
+				redis stops
+				1x g1 decides quota local admitted
+				1x g1 decides quota local quota-unavailable 470195`,
+			want: "Retry-After",
+		},
+		{
+			name: "a rate must not be rejected with the code of a quota",
+			history: `
+				1x g1 decides rate redis admitted
+				1x g1 decides rate redis quota-exceeded`,
+			want: "no such code",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			checker := newLimitChecker()
+
 			got := ""
-			for line := range strings.SplitSeq(c.history, ";") {
-				var e event
-				_, _ = fmt.Sscan(line, &e.actor, &e.action, &e.subject) // the last fields are optional
-				count, err := strconv.Atoi(e.actor)
-				if err != nil {
+			for line := range strings.Lines(strings.TrimSpace(test.history)) {
+				if !strings.Contains(line, " decides ") {
+					var e event
+					_, _ = fmt.Sscan(line, &e.actor, &e.action, &e.subject) // the subject is optional
 					checker.apply(e)
+					continue
 				}
-				d := decision{result: "admitted"}
-				_, _ = fmt.Sscan(line, &count, &d.node, &d.caller, &d.source, &d.result, &d.retry)
+
+				count, d := parseDecisions(t, line)
 				for range count {
 					if got != "" {
 						t.Fatalf("got %q too early, in %q", got, line)
@@ -70,9 +299,24 @@ func TestLimitChecker(t *testing.T) {
 					got = checker.decide(d)
 				}
 			}
-			if !strings.Contains(got, c.want) || (c.want == "" && got != "") {
-				t.Errorf("got %q, want %q", got, c.want)
+
+			if test.want == "" && got != "" {
+				t.Errorf("got %q, want no violation", got)
+			}
+			if !strings.Contains(got, test.want) {
+				t.Errorf("got %q, want a violation with %q", got, test.want)
 			}
 		})
 	}
+}
+
+// parseDecisions reads a line such as "3x g1 decides quota redis admitted", which may end with a Retry-After.
+func parseDecisions(t *testing.T, line string) (count int, d decision) {
+	t.Helper()
+	fields, err := fmt.Sscanf(strings.TrimSpace(line), "%dx %s decides %s %s %s %d",
+		&count, &d.node, &d.caller, &d.source, &d.result, &d.retry)
+	if fields < 5 {
+		t.Fatalf("cannot read %q: %v", line, err)
+	}
+	return count, d
 }

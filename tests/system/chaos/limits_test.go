@@ -17,18 +17,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// limitRoutes returns a route for each kind of limit. No token is refilled during a test. The rate has leases. The
-// quota is strict, because it is too small for write-behind anyway; package accuracy tests that under faults.
-func (c *cluster) limitRoutes() []string {
-	const route = `path: /%s, %s, rate_limit: {name: %[1]s, key_by: "header:X-Caller", %[3]s}`
-	const respond = `respond: {body: "0"}`
-	return []string{
-		fmt.Sprintf(route, "quota", respond, fmt.Sprintf("quota: %d, per: day", tokens)),
-		fmt.Sprintf(route, "rate", respond, fmt.Sprint("rate: 1, per: day, strict: false, burst: ", tokens)),
-		fmt.Sprintf(route, "permits", fmt.Sprintf("upstream: %q", c.upstream), fmt.Sprint("concurrency: ", permits)),
-	}
-}
-
 // streamForever keeps a request in progress until its client disconnects.
 func streamForever(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "text/event-stream")
@@ -44,8 +32,14 @@ type caller struct {
 	streams    map[*machine][]io.Closer // responses that hold a permit
 }
 
+// newCaller returns a caller that has not used its limit yet. kind is "quota", "rate" or "permits".
 func (c *cluster) newCaller(kind string) *caller {
-	who := &caller{fmt.Sprint(kind, "-", len(c.callers)), kind, time.Now(), map[*machine][]io.Closer{}}
+	who := &caller{
+		name:      fmt.Sprint(kind, "-", len(c.callers)),
+		kind:      kind,
+		createdAt: time.Now(),
+		streams:   map[*machine][]io.Closer{},
+	}
 	c.callers = append(c.callers, who)
 	return who
 }
@@ -124,7 +118,9 @@ func (c *cluster) useLimits(duration time.Duration) {
 	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		c.closeStreams(nil)
 		kind := []string{"quota", "quota", "rate", "rate", "permits"}[rand.IntN(5)]
-		active := slices.DeleteFunc(slices.Clone(c.callers), func(who *caller) bool { return who.kind != kind || who.isRetired() })
+		active := slices.DeleteFunc(slices.Clone(c.callers), func(who *caller) bool {
+			return who.kind != kind || who.isRetired()
+		})
 		if len(active) == 0 || rand.IntN(2*tokens) == 0 { // so most callers reach their limit
 			active = append(active, c.newCaller(kind))
 		}
@@ -152,17 +148,22 @@ func (c *cluster) exhaust(who *caller, nodes ...*machine) {
 // awaitRedis waits until Redis decides for the nodes.
 func (c *cluster) awaitRedis(nodes ...*machine) {
 	for _, m := range nodes {
-		c.await("Redis decides for "+m.name, func() bool { return c.request(m, c.newCaller("quota")).source == "redis" })
+		c.await("Redis decides for "+m.name, func() bool {
+			return c.request(m, c.newCaller("quota")).source == "redis"
+		})
 	}
 }
 
-// A used-up quota was available again in each outage, and a caller whose share was used up had to wait for the next
-// day.
+// Limits hold while Redis is down, after it is back, and after it has lost its data. The checker judges each request by
+// rules 6 to 10 of the package comment. A used-up quota was once available again in each outage, and a caller whose
+// share was used up had to wait for the next day.
 func TestLimitsThroughAnOutageAndALossOfData(t *testing.T) {
 	c := startCluster(t)
 	g1 := c.nodes[0]
 	g2 := c.nodes[1]
 	c.awaitRedis(c.nodes...)
+
+	// Before the outage, two callers reach their limits, and two have only begun.
 	usedUp := c.newCaller("quota")
 	begun := c.newCaller("quota")
 	rate := c.newCaller("rate")
@@ -173,11 +174,13 @@ func TestLimitsThroughAnOutageAndALossOfData(t *testing.T) {
 	c.request(g1, begun)
 	c.request(g1, rate)
 
+	// Without Redis, each node may admit only its share.
 	c.stop(syscall.SIGKILL, c.redis)
 	for _, who := range []*caller{parallel, usedUp, begun, rate} {
 		c.exhaust(who, c.nodes...)
 	}
 
+	// Redis is back with its data. One more caller uses up its quota, and the nodes see that.
 	known := c.newCaller("quota")
 	c.start(c.redis)
 	c.awaitRedis(c.nodes...)
@@ -185,6 +188,7 @@ func TestLimitsThroughAnOutageAndALossOfData(t *testing.T) {
 		c.exhaust(who, c.nodes...)
 	}
 
+	// Redis loses its data, but the nodes remember that this quota is used up.
 	c.loseDisk(c.redis)
 	c.start(c.redis)
 	c.awaitRedis(g1, g2)

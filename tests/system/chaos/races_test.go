@@ -37,13 +37,6 @@ type racedKey struct {
 
 type keyChange func(*machine, *racedKey)
 
-// raceRoutes each need one field of a new key.
-var raceRoutes = []string{
-	`path: /scope, auth_required: true, require: {scope: write}, respond: {body: "0"}`,
-	`path: /team, auth_required: true, require: {claims: {team: a}}, respond: {body: "0"}`,
-	`path: /role, auth_required: true, require: {claims: {role: a}}, respond: {body: "0"}`,
-}
-
 // drawRace draws the same random numbers whatever the processes do.
 func (c *cluster) drawRace(random *rand.Rand) race {
 	nodes := random.Perm(len(c.nodes))
@@ -59,7 +52,12 @@ func (c *cluster) drawRace(random *rand.Rand) race {
 
 		second := []keyChange{c.remove, c.remove, c.narrowScope, c.replace}[random.IntN(4)]
 
-		return race{c.nodes[nodes[0]], c.nodes[nodes[1]], [2]keyChange{c.replace, second}, redis}
+		return race{
+			first:   c.nodes[nodes[0]],
+			second:  c.nodes[nodes[1]],
+			changes: [2]keyChange{c.replace, second},
+			redis:   redis,
+		}
 	case 1:
 		changes = []keyChange{c.rotate, c.rotate, c.rotateWithOverlap}
 		if redis == redisCutOff { // a rotation needs Redis
@@ -67,10 +65,16 @@ func (c *cluster) drawRace(random *rand.Rand) race {
 		}
 	}
 	order := random.Perm(len(changes))
-	return race{c.nodes[nodes[0]], c.nodes[nodes[1]], [2]keyChange{changes[order[0]], changes[order[1]]}, redis}
+	return race{
+		first:   c.nodes[nodes[0]],
+		second:  c.nodes[nodes[1]],
+		changes: [2]keyChange{changes[order[0]], changes[order[1]]},
+		redis:   redis,
+	}
 }
 
-// runRace reports false if the key could not be added.
+// runRace adds a key, cuts the second node off, makes one change on each node, and heals the partition. It reports
+// false if the key could not be added.
 func (c *cluster) runRace(r race) bool {
 	if r.first.process == nil || r.first.paused || r.second.process == nil || r.second.paused {
 		return false
@@ -137,7 +141,8 @@ func (c *cluster) replace(m *machine, key *racedKey) {
 func (c *cluster) watchSecret(key *racedKey, subject, response string) string {
 	var issued struct{ Key string }
 	c.must(json.Unmarshal([]byte(response), &issued))
-	c.probes, key.secrets = append(c.probes, probe{subject: subject, path: "/private", credential: issued.Key}), append(key.secrets, subject)
+	c.probes = append(c.probes, probe{subject: subject, path: "/private", credential: issued.Key})
+	key.secrets = append(key.secrets, subject)
 	return issued.Key
 }
 
@@ -181,6 +186,7 @@ func (c *cluster) rotate(m *machine, key *racedKey) {
 // rotateWithOverlap ends no secret while the test runs.
 func (c *cluster) rotateWithOverlap(m *machine, key *racedKey) { c.sendRotation(m, key, 86400) }
 
+// sendRotation rotates the key with an overlap in seconds, and observes the new secret from now on.
 func (c *cluster) sendRotation(m *machine, key *racedKey, overlap int) (status int) {
 	body := fmt.Sprintf(`{"overlap_s": %d}`, overlap)
 	status, response := c.send("POST", m.admin+"/keys/"+key.name+"/rotate", adminToken, body)
@@ -195,23 +201,27 @@ func (c *cluster) sendRotation(m *machine, key *racedKey, overlap int) (status i
 	return status
 }
 
-// Each of these races restored access that an administrator had taken away.
+// Two nodes on different sides of a partition change the same key. After it has healed, settle checks that both changes
+// hold if they were acknowledged. Each of these races once restored access that an administrator had taken away.
 func TestChangesToOneKeyInAPartition(t *testing.T) {
 	c := startCluster(t)
 	g1 := c.nodes[0]
 	g3 := c.nodes[2]
-	for _, r := range []race{
-		{g1, g3, [2]keyChange{c.narrowScope, c.changeTeam}, redisCutOff},
-		{g1, g3, [2]keyChange{c.expire, c.removeRole}, redisCutOff},
-		{g1, g3, [2]keyChange{c.rotate, c.rotateWithOverlap}, redisEmptied},
-		{g1, g3, [2]keyChange{c.rotate, c.rotate}, redisEmptied},
-	} {
+	races := []race{
+		{first: g1, second: g3, changes: [2]keyChange{c.narrowScope, c.changeTeam}, redis: redisCutOff},
+		{first: g1, second: g3, changes: [2]keyChange{c.expire, c.removeRole}, redis: redisCutOff},
+		{first: g1, second: g3, changes: [2]keyChange{c.rotate, c.rotateWithOverlap}, redis: redisEmptied},
+		{first: g1, second: g3, changes: [2]keyChange{c.rotate, c.rotate}, redis: redisEmptied},
+	}
+
+	for _, r := range races {
 		c.insist(g1, func(*machine) bool { return c.runRace(r) })
 		c.settle()
 	}
 }
 
-// The second node used to change the key that it knew, and to acknowledge that, while the new key kept working.
+// One node deletes a key and adds its name again. What a node that is cut off then acknowledges must hold for the new
+// key. That node used to change the key that it knew, and to acknowledge that, while the new key kept working.
 func TestKeyIsDeletedAndAddedAgainInAPartition(t *testing.T) {
 	c := startCluster(t)
 	g1 := c.nodes[0]
@@ -219,7 +229,7 @@ func TestKeyIsDeletedAndAddedAgainInAPartition(t *testing.T) {
 
 	for _, redis := range []redisInRace{redisReturns, redisCutOff} {
 		for _, second := range []keyChange{c.remove, c.narrowScope, c.replace} {
-			r := race{g1, g3, [2]keyChange{c.replace, second}, redis}
+			r := race{first: g1, second: g3, changes: [2]keyChange{c.replace, second}, redis: redis}
 			c.insist(g1, func(*machine) bool { return c.runRace(r) })
 			c.settle()
 		}

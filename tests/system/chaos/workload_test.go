@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -41,6 +40,7 @@ type probe struct {
 	address                   string // of the client; random if it is empty
 }
 
+// startUpstream serves cacheable pages whose body is their version, and endless streams at /permits.
 func (c *cluster) startUpstream() {
 	upstream := harness.StartUpstream(c.t)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
@@ -56,13 +56,50 @@ func (c *cluster) startUpstream() {
 	c.client = harness.Client{Timeout: patience, Transport: &http.Transport{}}
 }
 
-func (c *cluster) routes() []string {
-	return slices.Concat([]string{
-		`path: /private, auth_required: true, respond: {body: "0"}`,
-		overrideRoute,
-		fmt.Sprintf(`path: "/pages/*", upstream: %q, cache: {stale_if_error_s: 1}`, c.upstream),
-	}, raceRoutes, c.limitRoutes())
-}
+// sections is the configuration that all nodes share. No token of /quota or /rate is refilled during a test.
+var sections = fmt.Sprintf(`
+log: {access: "off"}
+routes:
+  - path: /private
+    auth_required: true
+    respond: {body: "0"}
+
+  # No probe uses up this rate. The responses show the caller's number.
+  - path: /override
+    auth_required: true
+    respond: {}
+    rate_limit: {name: override, key_by: user, rps: 1000}
+
+  - path: /pages/*
+    upstream: ${UPSTREAM}
+    cache: {stale_if_error_s: 1}
+
+  # For races. Each of these routes needs one field of a new key.
+  - path: /scope
+    auth_required: true
+    require: {scope: write}
+    respond: {body: "0"}
+  - path: /team
+    auth_required: true
+    require: {claims: {team: a}}
+    respond: {body: "0"}
+  - path: /role
+    auth_required: true
+    require: {claims: {role: a}}
+    respond: {body: "0"}
+
+  # A route for each kind of limit. The rate has leases. The quota is strict, because it is too small for write-behind
+  # anyway; package accuracy tests that under faults.
+  - path: /quota
+    respond: {body: "0"}
+    rate_limit: {name: quota, key_by: "header:X-Caller", quota: %[1]d, per: day}
+  - path: /rate
+    respond: {body: "0"}
+    rate_limit: {name: rate, key_by: "header:X-Caller", rate: 1, per: day, strict: false, burst: %[1]d}
+  - path: /permits
+    upstream: ${UPSTREAM}
+    rate_limit: {name: permits, key_by: "header:X-Caller", concurrency: %[2]d}
+`, tokens, permits)
 
 // send returns the status and the body of the response, or 0 if there is none.
 func (c *cluster) send(method, url, credential, body string) (int, string) {
@@ -98,6 +135,7 @@ func (c *cluster) administer(m *machine, change event, request, body string) (is
 	return isAcknowledged, response
 }
 
+// newSubject returns a name that no change has used yet, such as "key-3".
 func (c *cluster) newSubject(kind string) string {
 	c.serial++
 	return fmt.Sprint(kind, "-", c.serial)
@@ -105,13 +143,16 @@ func (c *cluster) newSubject(kind string) string {
 
 // The following changes report whether they were acknowledged as durable.
 
+// addKey adds a new API key, and observes it from now on.
 func (c *cluster) addKey(m *machine) bool {
 	name := c.newSubject("key")
-	ok, response := c.administer(m, event{action: "add", subject: name}, "POST /keys", fmt.Sprintf(`{"name": %q}`, name))
+	body := fmt.Sprintf(`{"name": %q}`, name)
+	ok, response := c.administer(m, event{action: "add", subject: name}, "POST /keys", body)
 	if ok {
 		var created struct{ Key string }
 		c.must(json.Unmarshal([]byte(response), &created))
-		c.probes, c.keys = append(c.probes, probe{subject: name, path: "/private", credential: created.Key}), append(c.keys, name)
+		c.probes = append(c.probes, probe{subject: name, path: "/private", credential: created.Key})
+		c.keys = append(c.keys, name)
 	}
 	return ok
 }
@@ -127,6 +168,7 @@ func (c *cluster) deleteKey(m *machine) bool {
 	return ok
 }
 
+// revoke signs a new JWT, revokes it, and observes it from now on.
 func (c *cluster) revoke(m *machine) bool {
 	id := c.newSubject("token")
 	expiry := time.Now().Add(12 * time.Hour).Unix()
@@ -136,7 +178,9 @@ func (c *cluster) revoke(m *machine) bool {
 		c.t.Fatalf("%s refuses a token that was never revoked: %s", m.name, response)
 	}
 	c.probes = append(c.probes, p)
-	ok, _ := c.administer(m, event{action: "revoke", subject: id}, "POST /auth/revocations", fmt.Sprintf(`{"jti": %q, "exp": %d}`, id, expiry))
+
+	body := fmt.Sprintf(`{"jti": %q, "exp": %d}`, id, expiry)
+	ok, _ := c.administer(m, event{action: "revoke", subject: id}, "POST /auth/revocations", body)
 	return ok
 }
 
@@ -147,11 +191,13 @@ func (c *cluster) purge(m *machine) bool {
 	c.probes = append(c.probes, probe{subject: name, path: path})
 	c.observe()
 	c.edited.Store(path, true)
-	ok, _ := c.administer(m, event{action: "purge", subject: name, version: 1}, "POST /cache/purge", fmt.Sprintf(`{"path": %q}`, path))
+
+	body := fmt.Sprintf(`{"path": %q}`, path)
+	ok, _ := c.administer(m, event{action: "purge", subject: name, version: 1}, "POST /cache/purge", body)
 	return ok
 }
 
-// insist repeats each change until it is acknowledged.
+// insist makes the changes on a node, and repeats each one until it is acknowledged.
 func (c *cluster) insist(m *machine, changes ...func(*machine) bool) {
 	c.t.Helper()
 	for _, change := range changes {
@@ -170,8 +216,15 @@ func (c *cluster) observe() {
 		}
 		see := func(p probe) {
 			response := c.sendFrom(p.address, "GET", m.addr+p.path, p.credential, "")
-			version, _ := strconv.Atoi(cmp.Or(response.Header.Get("X-RateLimit-Limit"), response.Body)) // 0 for an error
-			c.record(event{m.name, "sees", p.subject, response.Status, version})
+			// The version of an error is 0.
+			version, _ := strconv.Atoi(cmp.Or(response.Header.Get("X-RateLimit-Limit"), response.Body))
+			c.record(event{
+				actor:   m.name,
+				action:  "sees",
+				subject: p.subject,
+				status:  response.Status,
+				version: version,
+			})
 		}
 		see(probe{subject: "ready", path: "/ready"})
 		for _, p := range c.probes {
