@@ -27,12 +27,12 @@ type cluster struct {
 	nodes []*harness.Node
 }
 
-// startCluster starts the nodes.
+// startCluster starts three nodes without an access log. They get a Redis of their own unless config names one.
 func startCluster(t *testing.T, config harness.Config) *cluster {
 	t.Helper()
 	config.Token = adminToken
 	config.Server = "drain_delay_ms: 0, trusted_proxies: [127.0.0.1]"
-	config.More = `log: {access: "off"}`
+	config.Sections = `log: {access: "off"}` + "\n" + config.Sections
 	if config.Redis == "" {
 		config.Redis = harness.StartRedis(t).Addr
 	}
@@ -47,6 +47,7 @@ func startCluster(t *testing.T, config harness.Config) *cluster {
 	return &cluster{t: t, nodes: nodes}
 }
 
+// requireBinary skips the test unless the flag -binary names a gateway.
 func requireBinary(t *testing.T) {
 	t.Helper()
 	if *binary == "" {
