@@ -12,12 +12,17 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
+// webDAV uploads, locks, moves and downloads a large file with special characters in its name.
 func webDAV() application {
 	return application{
 		name:     "WebDAV (Apache)",
 		programs: []string{"apache2", "cadaver"},
 		start: func(t *testing.T, addr string) {
-			startApache(t, addr, "DavLockDB ${DIR}/locks\nAlias / ${DIR}/files/\n<Location />\nDav On\n</Location>", func(dir string) {
+			startApache(t, addr, `DavLockDB ${DIR}/locks
+Alias / ${DIR}/files/
+<Location />
+Dav On
+</Location>`, func(dir string) {
 				if err := os.Mkdir(filepath.Join(dir, "files"), 0o700); err != nil {
 					t.Fatal(err)
 				}
@@ -46,6 +51,7 @@ quit
 	}
 }
 
+// subversion commits, locks, moves and exports a large file with special characters in its name.
 func subversion() application {
 	return application{
 		name:     "Subversion (Apache)",
@@ -66,13 +72,16 @@ Require valid-user
 		use: func(t *testing.T, url, session string) {
 			dir := t.TempDir()
 			svn := func(args ...string) string {
-				return run(t, dir, "svn", append([]string{"--non-interactive", "--username=ann", "--password=secret"}, args...)...)
+				login := []string{"--non-interactive", "--username=ann", "--password=secret"}
+				return run(t, dir, "svn", append(login, args...)...)
 			}
+
 			svn("mkdir", "-m", "new", url+"/"+session)
 			svn("checkout", url+"/"+session, "work")
 			content := largeFile(t, filepath.Join(dir, "work", "a%2Fb & c"))
 			svn("add", "work/a%2Fb & c")
 			svn("commit", "-m", "a large file", "work")
+
 			svn("update", "work")
 			svn("lock", "work/a%2Fb & c")
 			svn("move", "work/a%2Fb & c", "work/moved")
@@ -80,19 +89,23 @@ Require valid-user
 			if log := svn("log", "-v", url+"/"+session); !strings.Contains(log, "a large file") {
 				t.Errorf("the log is %q", log)
 			}
+
 			svn("export", url+"/"+session, "copy")
 			checkFile(t, filepath.Join(dir, "copy", "moved"), content)
 		},
 	}
 }
 
+// gitServer pushes a large file, and clones it again.
 func gitServer() application {
 	return application{
 		name:     "Git (Apache)",
 		programs: []string{"apache2", "git"},
 		start: func(t *testing.T, addr string) {
 			program := strings.TrimSpace(run(t, t.TempDir(), "git", "--exec-path")) + "/git-http-backend"
-			startApache(t, addr, "SetEnv GIT_PROJECT_ROOT ${DIR}\nSetEnv GIT_HTTP_EXPORT_ALL 1\nScriptAlias / "+program+"/", func(dir string) {
+			startApache(t, addr, `SetEnv GIT_PROJECT_ROOT ${DIR}
+SetEnv GIT_HTTP_EXPORT_ALL 1
+ScriptAlias / `+program+"/", func(dir string) {
 				run(t, dir, "git", "init", "--bare", "project.git")
 				run(t, dir, "git", "-C", "project.git", "config", "http.receivepack", "true")
 			})
@@ -104,6 +117,7 @@ func gitServer() application {
 			content := largeFile(t, filepath.Join(work, "large"))
 			run(t, work, "git", "add", ".")
 			run(t, work, "git", "-c", "user.name=a", "-c", "user.email=a@b", "commit", "-m", "a large file")
+
 			run(t, work, "git", "push", url+"/project.git", session)
 			run(t, dir, "git", "clone", "-b", session, url+"/project.git", "copy")
 			checkFile(t, filepath.Join(dir, "copy", "large"), content)
@@ -122,14 +136,19 @@ func startApache(t *testing.T, addr, config string, prepare func(dir string)) {
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	prepare(dir)
+
 	var modules strings.Builder
-	for _, name := range []string{"mpm_event", "authz_core", "authz_user", "authn_core", "authn_file", "auth_basic", "alias", "env", "cgi", "dav", "dav_fs", "dav_svn"} {
+	for _, name := range []string{
+		"mpm_event", "authz_core", "authz_user", "authn_core", "authn_file", "auth_basic",
+		"alias", "env", "cgi", "dav", "dav_fs", "dav_svn",
+	} {
 		file := "/usr/lib/apache2/modules/mod_" + name + ".so"
 		if _, err := os.Stat(file); err != nil { // Subversion's module is packaged separately
 			harness.NotRun(t, "Apache behind the gateway", "no "+file)
 		}
 		modules.WriteString("LoadModule " + name + "_module " + file + "\n")
 	}
+
 	writeFile(t, filepath.Join(dir, "apache.conf"), modules.String()+`
 ServerRoot `+dir+`
 Listen `+addr+`

@@ -1,7 +1,6 @@
 package applications
 
 import (
-	"fmt"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -22,31 +21,41 @@ type application struct {
 	use      func(t *testing.T, url, session string) // session is unique for each call on one server
 }
 
+// Each application of docs/guides/applications.md works behind the gateway with the settings that the guide gives it.
+// The same session runs behind nginx first, which tells a fault of the gateway from a fault of the test.
 func TestApplications(t *testing.T) {
 	t.Parallel()
 	settings := documentedSettings(t)
-	for _, a := range []application{webDAV(), subversion(), gitServer(), registry(), django(), djangoUnderGunicorn(), notebook()} {
-		route, found := settings[a.name]
+	applications := []application{
+		webDAV(), subversion(), gitServer(), registry(), django(), djangoUnderGunicorn(), notebook(),
+	}
+
+	for _, app := range applications {
+		documented, found := settings[app.name]
 		if !found {
-			t.Errorf("docs/guides/applications.md does not have %q", a.name)
+			t.Errorf("docs/guides/applications.md does not have %q", app.name)
 		}
-		delete(settings, a.name)
-		t.Run(a.name, func(t *testing.T) {
+		delete(settings, app.name)
+
+		t.Run(app.name, func(t *testing.T) {
 			t.Parallel()
-			harness.Require(t, a.name+" behind the gateway", append(a.programs, "nginx")...)
+			harness.Require(t, app.name+" behind the gateway", append(app.programs, "nginx")...)
 			addr := testutil.Loopback(testutil.Ports(t, 1)[0])
-			a.start(t, addr)
+			app.start(t, addr)
 			harness.WaitForServer(t, addr)
-			t.Run("nginx", func(t *testing.T) { a.use(t, startNginx(t, addr), "nginx") })
+
+			t.Run("nginx", func(t *testing.T) { app.use(t, startNginx(t, addr), "nginx") })
 			t.Run("gateway", func(t *testing.T) {
 				internal := strings.Replace(addr, "127.0.0.1", "localhost", 1) // not the name that clients use
-				node := harness.Start(t, harness.Config{
-					Routes: []string{fmt.Sprintf(`path: "/*", hosts: ["127.0.0.1"], upstream: "http://%s", cache: {}, %s`, internal, route)},
-				}.YAML())
-				a.use(t, "http://"+node.Addr, "gateway")
+				node := harness.Start(t, harness.Config{Upstream: "http://" + internal, Sections: `
+routes:
+  - {path: "/*", hosts: ["127.0.0.1"], upstream: "${UPSTREAM}", cache: {}, ` + documented + `}
+`}.YAML())
+				app.use(t, "http://"+node.Addr, "gateway")
 			})
 		})
 	}
+
 	for name := range settings {
 		t.Errorf("docs/guides/applications.md has %q, which no test has tried", name)
 	}
@@ -118,6 +127,7 @@ func run(t *testing.T, dir, program string, args ...string) string {
 	return runWithInput(t, dir, "", program, args...)
 }
 
+// runWithInput is like run for a client that reads its standard input.
 func runWithInput(t *testing.T, dir, input, program string, args ...string) string {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), program, args...)
@@ -131,7 +141,8 @@ func runWithInput(t *testing.T, dir, input, program string, args ...string) stri
 
 // environment isolates the programs from the developer's settings.
 func environment(home string) []string {
-	return append(os.Environ(), "HOME="+home, "LC_ALL=C.UTF-8", "GIT_CONFIG_NOSYSTEM=1", "http_proxy=", "HTTP_PROXY=", "no_proxy=*")
+	return append(os.Environ(),
+		"HOME="+home, "LC_ALL=C.UTF-8", "GIT_CONFIG_NOSYSTEM=1", "http_proxy=", "HTTP_PROXY=", "no_proxy=*")
 }
 
 // largeFile writes 6 MiB that cannot be compressed, more than the gateway accepts by default, and returns them.
@@ -143,6 +154,7 @@ func largeFile(t *testing.T, path string) string {
 	return string(content)
 }
 
+// checkFile compares a downloaded file with what was uploaded.
 func checkFile(t *testing.T, path, want string) {
 	t.Helper()
 	if got, err := os.ReadFile(path); err != nil || string(got) != want {
@@ -150,6 +162,7 @@ func checkFile(t *testing.T, path, want string) {
 	}
 }
 
+// writeFile writes a file that only its owner can read.
 func writeFile(t *testing.T, path, text string) {
 	t.Helper()
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {

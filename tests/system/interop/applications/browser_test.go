@@ -13,6 +13,7 @@ import (
 // browserTimeout only guards against a hanging test.
 const browserTimeout = 5 * time.Minute
 
+// django logs in to the admin pages in a browser, and adds a user. That needs redirects, cookies and CSRF checks.
 func django() application {
 	return application{
 		name:     "Django",
@@ -20,10 +21,13 @@ func django() application {
 		start: func(t *testing.T, addr string) {
 			dir := t.TempDir()
 			run(t, dir, "django-admin", "startproject", "shop", ".")
-			writeFile(t, filepath.Join(dir, "public.py"), "from shop.settings import *\nALLOWED_HOSTS = ['127.0.0.1']\n")
+			writeFile(t, filepath.Join(dir, "public.py"),
+				"from shop.settings import *\nALLOWED_HOSTS = ['127.0.0.1']\n")
+
 			project := []string{"--pythonpath=.", "--settings=public"}
 			run(t, dir, "django-admin", append([]string{"migrate"}, project...)...)
-			createUser := "from django.contrib.auth.models import User; User.objects.create_superuser('ann', password='secret')"
+			createUser := "from django.contrib.auth.models import User; " +
+				"User.objects.create_superuser('ann', password='secret')"
 			run(t, dir, "django-admin", append([]string{"shell", "-c", createUser}, project...)...)
 			start(t, dir, "django-admin", append([]string{"runserver", "--noreload", addr}, project...)...)
 		},
@@ -31,9 +35,14 @@ func django() application {
 			var message string
 			browse(t, "add a user in the admin pages",
 				chromedp.Navigate(url+"/admin/auth/user/add/"), // redirects to the login
-				chromedp.SendKeys("#id_username", "ann"), chromedp.SendKeys("#id_password", "secret"), submit("#login-form"),
-				chromedp.SendKeys("#id_password1", "a-long-password"), chromedp.SendKeys("#id_password2", "a-long-password"),
-				chromedp.SendKeys("#id_username", session), submit("#user_form"),
+				chromedp.SendKeys("#id_username", "ann"),
+				chromedp.SendKeys("#id_password", "secret"),
+				submit("#login-form"),
+
+				chromedp.SendKeys("#id_password1", "a-long-password"),
+				chromedp.SendKeys("#id_password2", "a-long-password"),
+				chromedp.SendKeys("#id_username", session),
+				submit("#user_form"),
 				chromedp.Text(".messagelist", &message))
 			if !strings.Contains(message, "added successfully") {
 				t.Errorf("the page says %q", message)
@@ -42,22 +51,32 @@ func django() application {
 	}
 }
 
+// notebook runs a cell in a browser, which talks to the kernel over a WebSocket.
 func notebook() application {
 	return application{
 		name:     "Jupyter Notebook",
 		programs: []string{"jupyter-notebook", "chromium"},
 		start: func(t *testing.T, addr string) {
 			dir := t.TempDir()
-			writeFile(t, filepath.Join(dir, "sum.ipynb"), `{"nbformat": 4, "nbformat_minor": 2, "metadata": {"kernelspec": {"name": "python3", "display_name": "Python 3"}},
-"cells": [{"cell_type": "code", "execution_count": null, "metadata": {}, "outputs": [], "source": ["print('the sum is', 40 + 2)"]}]}`)
+			writeFile(t, filepath.Join(dir, "sum.ipynb"), `{
+  "nbformat": 4,
+  "nbformat_minor": 2,
+  "metadata": {"kernelspec": {"name": "python3", "display_name": "Python 3"}},
+  "cells": [{
+    "cell_type": "code", "execution_count": null, "metadata": {}, "outputs": [],
+    "source": ["print('the sum is', 40 + 2)"]
+  }]
+}`)
 			host, port, _ := strings.Cut(addr, ":")
-			start(t, dir, "jupyter-notebook", "--no-browser", "--allow-root", "--ip="+host, "--port="+port, "--port-retries=0", "--NotebookApp.token=secret")
+			start(t, dir, "jupyter-notebook", "--no-browser", "--allow-root",
+				"--ip="+host, "--port="+port, "--port-retries=0", "--NotebookApp.token=secret")
 		},
 		use: func(t *testing.T, url, _ string) {
 			var output string
 			browse(t, "run a cell of a notebook",
 				chromedp.Navigate(url+"/notebooks/sum.ipynb?token=secret"),
-				chromedp.Poll("window.Jupyter?.notebook?.kernel?.is_connected()", nil, chromedp.WithPollingTimeout(browserTimeout)), // over a WebSocket
+				chromedp.Poll("window.Jupyter?.notebook?.kernel?.is_connected()", nil,
+					chromedp.WithPollingTimeout(browserTimeout)),
 				chromedp.Evaluate("Jupyter.notebook.execute_all_cells()", nil),
 				chromedp.Text(".output_text", &output))
 			if !strings.Contains(output, "the sum is 42") {
@@ -84,8 +103,10 @@ func browse(t *testing.T, what string, actions ...chromedp.Action) {
 	ctx, cancel = chromedp.NewExecAllocator(ctx, append(chromedp.DefaultExecAllocatorOptions[:],
 		chromedp.NoSandbox, chromedp.WSURLReadTimeout(browserTimeout))...)
 	defer cancel()
-	ctx, cancel = chromedp.NewContext(ctx, chromedp.WithErrorf(func(string, ...any) {})) // the library does not know all events
+	ignore := func(string, ...any) {} // the library does not know all events of the browser
+	ctx, cancel = chromedp.NewContext(ctx, chromedp.WithErrorf(ignore))
 	defer cancel()
+
 	if err := chromedp.Run(ctx, actions...); err != nil {
 		shown, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()

@@ -40,7 +40,8 @@ func djangoUnderGunicorn() application {
 			for name, args := range uploads {
 				for _, size := range []int{100, 8000, 9000, 1_000_000} {
 					body := strings.Repeat("x", size)
-					got := runWithInput(t, t.TempDir(), body, "curl", append(args, "--silent", "--show-error", url+"/")...)
+					got := runWithInput(t, t.TempDir(), body, "curl",
+						append(args, "--silent", "--show-error", url+"/")...)
 					if want := fmt.Sprintf("%x", sha256.Sum256([]byte(body))); got != want {
 						t.Errorf("%s, %d bytes: got %q, want the digest of the body", name, size, got)
 					}

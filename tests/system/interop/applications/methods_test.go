@@ -1,7 +1,6 @@
 package applications
 
 import (
-	"fmt"
 	"path/filepath"
 	"testing"
 
@@ -33,13 +32,21 @@ func TestDjangoGetsNoMethodInLowerCase(t *testing.T) {
 	writeFile(t, filepath.Join(dir, "items.py"), itemsApp)
 	start(t, dir, "django-admin", "runserver", "--noreload", "--pythonpath=.", "--settings=items", addr)
 	harness.WaitForServer(t, addr)
+
 	if resp := harness.Request(t, "delete", "http://"+addr+"/items/7", ""); resp.Body != "deleted 7" {
 		t.Fatalf("without the gateway, Django answers %d and %q, so this test shows nothing", resp.Status, resp.Body)
 	}
-	node := harness.Start(t, harness.Config{Routes: []string{
-		fmt.Sprintf(`path: "/*", upstream: "http://%s"`, addr),
-		fmt.Sprintf(`path: "/items/*", methods: [DELETE], upstream: "http://%s", auth_required: true`, addr),
-	}}.YAML())
+
+	node := harness.Start(t, harness.Config{Upstream: "http://" + addr, Sections: `
+routes:
+  - path: /*
+    upstream: ${UPSTREAM}
+  - path: /items/*
+    methods: [DELETE]
+    upstream: ${UPSTREAM}
+    auth_required: true
+`}.YAML())
+
 	for method, want := range map[string]int{"DELETE": 401, "delete": 400, "Delete": 400} {
 		t.Run(method, func(t *testing.T) {
 			if resp := harness.Request(t, method, node.URL("/items/7"), ""); resp.Status != want {
@@ -47,7 +54,9 @@ func TestDjangoGetsNoMethodInLowerCase(t *testing.T) {
 			}
 		})
 	}
-	if resp := harness.Request(t, "DELETE", node.URL("/items/7"), "", "Authorization", "Bearer "+harness.Token(t, "ann")); resp.Body != "deleted 7" {
-		t.Errorf("with a token: got %d and %q", resp.Status, resp.Body)
+
+	resp := harness.Request(t, "DELETE", node.URL("/items/7"), "", "Authorization", "Bearer "+harness.Token(t, "ann"))
+	if resp.Body != "deleted 7" {
+		t.Errorf("with a token: got %d and %q, want the item deleted", resp.Status, resp.Body)
 	}
 }
