@@ -77,6 +77,7 @@ func TestClientConnectsWhileDNSIsDown(t *testing.T) {
 				}
 				return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
 			})
+
 			expectNewConnection := func(when string) {
 				t.Helper()
 				conn, err := dialerOf(client)(t.Context(), "tcp", config.Addrs[0])
@@ -85,10 +86,10 @@ func TestClientConnectsWhileDNSIsDown(t *testing.T) {
 				}
 				conn.Close()
 			}
+
 			expectNewConnection("while DNS works")
 
 			isDNSDown.Store(true)
-
 			expectNewConnection("while DNS is down")
 			expectNewConnection("while DNS is still down")
 		})
