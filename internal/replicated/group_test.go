@@ -43,14 +43,18 @@ func TestReplicasConvergeOnTheLastWrite(t *testing.T) {
 						node.restart()
 						node.skew = time.Duration(random.IntN(120)-60) * time.Second
 					}
-				case 1:
+
+				case 1: // a loss of data
 					reconcileAll() // so that Redis is not the only copy
 					cluster.redis.loseData()
 					redisHasAll = false
+
 				case 2:
 					node.pushPull(cluster.nodes[random.IntN(4)])
+
 				case 3:
 					redisHasAll = node.reconcile() == nil
+
 				default: // a write; a third of them are deletions
 					if random.IntN(3) == 0 {
 						node.setAndCommit(key, "")
