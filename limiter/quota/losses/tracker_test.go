@@ -15,6 +15,7 @@ func newTracker(client *redisclient.Client, node string) *Tracker {
 	return New(client, node, func() {}, func(time.Time) {})
 }
 
+// mustSync exchanges the record with Redis, and looks for new losses.
 func mustSync(t *testing.T, tracker *Tracker) {
 	t.Helper()
 	if err := tracker.Sync(t.Context()); err != nil {
