@@ -51,29 +51,41 @@ func TestForms(t *testing.T) {
 	requireBrowser(t)
 	upstream := harness.StartUpstream(t)
 	config := harness.Config{
-		Token: adminToken,
-		Redis: harness.StartRedis(t).Addr,
-		Routes: []string{
-			`path: /a, auth_required: true, upstream: "` + upstream.URL + `"`,
-			`path: "/quota/*", auth_required: true, respond: {}, rate_limit: {quota: 1, per: month, key_by: user}`,
-			`path: /cached, cache: {ttl_s: 3600}, upstream: "` + upstream.URL + `"`,
-		},
+		Token:    adminToken,
+		Redis:    harness.StartRedis(t).Addr,
+		Upstream: upstream.URL,
+		Sections: `
+routes:
+  - path: /a
+    auth_required: true
+    upstream: ${UPSTREAM}
+  - path: /quota/*
+    auth_required: true
+    respond: {}
+    rate_limit: {quota: 1, per: month, key_by: user}
+  - path: /cached
+    cache: {ttl_s: 3600}
+    upstream: ${UPSTREAM}
+`,
 	}.YAML()
-	n := harness.Start(t, config)
-	n.Token = adminToken
-	harness.WaitForRedis(t, n)
+	node := harness.Start(t, config)
+	node.Token = adminToken
+	harness.WaitForRedis(t, node)
+
 	expect := func(want int, path, token string) {
 		t.Helper()
-		if got := n.Get(path, "Authorization", "Bearer "+token).Status; got != want {
+		if got := node.Get(path, "Authorization", "Bearer "+token).Status; got != want {
 			t.Fatalf("%s: got status %d, want %d", path, got, want)
 		}
 	}
-	p := openPage(t, "http://"+n.Admin+"/")
+	p := openPage(t, "http://"+node.Admin+"/")
 	p.logIn()
 
+	// Explain names the setting that refuses a request, or else its upstream.
 	p.submit("explain", "routes[0].auth_required", "url", "https://example.com/a")
 	p.submit("explain", upstream.URL+"/a", "url", "https://example.com/a", "claims", "sub=ann", "headers", "X-A: b")
 
+	// An API key is added, rotated without overlap, and deleted.
 	p.click("#customers-tab")
 	first := p.submit("addKey", "Copy the key", "name", "shop", "claims", "team=a", "expires", "2099-01-31")
 	expect(200, "/a", first)
@@ -83,6 +95,7 @@ func TestForms(t *testing.T) {
 	p.submit("deleteKey", "Deleted shop")
 	expect(401, "/a", second)
 
+	// A user has used up the quota. The operator finds the refusal, and resets the usage.
 	ann := harness.Token(t, "ann")
 	expect(200, "/quota/1", ann)
 	expect(429, "/quota/1", ann)
@@ -90,6 +103,7 @@ func TestForms(t *testing.T) {
 	p.click("#filter")
 	p.press("429 /quota/") // the filter also searches request IDs, which can contain any number
 	p.waitFor("the setting", has("#refusals li:only-child code", "routes[1].rate_limit"))
+
 	p.click("#refusals button")
 	p.waitFor("the used quota", has("#caller-result", "1 of 1"))
 	p.openForm("resetUsage")
@@ -99,13 +113,18 @@ func TestForms(t *testing.T) {
 	p.press(kb.Escape)
 	expect(200, "/quota/1", ann)
 
+	// The user's tokens are revoked.
 	p.click("#customers-tab")
 	p.submit("revoke", "Revoked ann", "value", "ann")
 	expect(401, "/a", ann)
-	n.Get("/cached")
+
+	// A stored response is purged.
+	node.Get("/cached")
 	p.click("#health-tab")
 	p.submit("purge", "URLs on this node: 1", "value", "/cached")
 	p.expectNoProblems()
+
+	// An invalid name is marked as an error. This comes last, because the browser logs the failed request.
 	p.click("#customers-tab")
 	p.submit("addKey", "▲ name ", "name", "no spaces!")
 }

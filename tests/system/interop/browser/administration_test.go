@@ -20,7 +20,8 @@ import (
 func (c *cluster) addKey() {
 	c.t.Helper()
 	var added struct{ Key string }
-	c.nodes[0].AdminRequest("POST", "/keys", `{"name": "shop", "scope": "orders:read", "claims": {"team": "<b>pro</b>"}}`).JSON(c.t, &added)
+	const key = `{"name": "shop", "scope": "orders:read", "claims": {"team": "<b>pro</b>"}}`
+	c.nodes[0].AdminRequest("POST", "/keys", key).JSON(c.t, &added)
 	c.nodes[0].Get("/search", "X-API-Key", added.Key)
 }
 
@@ -29,14 +30,18 @@ func TestPageListsKeysAndChanges(t *testing.T) {
 	c := startCluster(t)
 	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
 	p.logIn()
+
+	// The key has HTML in a claim, and is used once.
 	c.addKey()
 	p.click("#customers-tab")
 	p.waitFor("the claim as text", has("#keys", "team: <b>pro</b>"))
 	p.waitFor("the last use", has("#keys", " ago"))
+
 	c.nodes[2].AdminRequest("DELETE", "/keys/shop", "")
 	p.waitFor("the change on another node", has("#changes li", "admin.token: delete key shop"))
 	p.click("#changes summary")
-	p.waitFor("the details", has("#changes li", "Before: scope orders:read; team=<b>pro</b>; never expires\nAfter: none\nFrom 127.0.0.1"))
+	p.waitFor("the details", has("#changes li",
+		"Before: scope orders:read; team=<b>pro</b>; never expires\nAfter: none\nFrom 127.0.0.1"))
 	p.waitFor("no keys", lacks("#keys tr")+" && "+has("#keys-more", "creates the first key"))
 	p.expectNoProblems()
 }
@@ -52,17 +57,30 @@ func TestPageBehindSingleSignOn(t *testing.T) {
 	}
 	section := regexp.MustCompile("(?s)```yaml\nadmin:\n(.*?)```").FindSubmatch(guide)[1]
 	section = regexp.MustCompile(`10\.0\.0\.\d+`).ReplaceAll(section, []byte("127.0.0.1"))
-	upstream := harness.StartUpstream(t)
-	text := harness.Config{Routes: []string{
-		`path: "/a", cache: {ttl_s: 1}, upstream: "` + upstream.URL + `"`,
-		`path: "/b", auth_required: true, respond: {}, rate_limit: {key_by: user, quota: 5, per: month}`,
-	}, Redis: harness.StartRedis(t).Addr}.YAML()
-	n := harness.Start(t, strings.Replace(text, regexp.MustCompile(`admin: .*`).FindString(text), "admin:\n  port: 0\n"+string(section), 1))
-	harness.WaitForRedis(t, n)
-	n.Get("/a")
-	n.Get("/b", "Authorization", "Bearer "+harness.Token(t, "ann"))
+
+	config := harness.Config{
+		Upstream: harness.StartUpstream(t).URL,
+		Redis:    harness.StartRedis(t).Addr,
+		Sections: `
+routes:
+  - path: /a
+    cache: {ttl_s: 1}
+    upstream: ${UPSTREAM}
+  - path: /b
+    auth_required: true
+    respond: {}
+    rate_limit: {key_by: user, quota: 5, per: month}
+`,
+	}.YAML()
+	defaultSection := regexp.MustCompile(`admin: .*`).FindString(config)
+	node := harness.Start(t, strings.Replace(config, defaultSection, "admin:\n  port: 0\n"+string(section), 1))
+	harness.WaitForRedis(t, node)
+	node.Get("/a")
+	node.Get("/b", "Authorization", "Bearer "+harness.Token(t, "ann"))
+
+	// openAs opens the page through a proxy that says who has logged in.
 	openAs := func(email string) *page {
-		forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: n.Admin})
+		forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: node.Admin})
 		forward.Transport = testutil.Client.Transport
 		proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			r.Header.Set("X-Forwarded-Email", email)
@@ -71,6 +89,8 @@ func TestPageBehindSingleSignOn(t *testing.T) {
 		t.Cleanup(proxy.Close)
 		return openPage(t, proxy.URL+"/")
 	}
+
+	// The guide makes Bob an operator, so he can open a breaker.
 	bob := openAs("bob@example.com")
 	bob.waitFor("his name", has("#self", "bob@example.com (operator)"))
 	bob.waitFor("no button to log out", `document.querySelector("#logout").hidden`)
@@ -78,6 +98,8 @@ func TestPageBehindSingleSignOn(t *testing.T) {
 	bob.waitFor("the consequence", has("#action", "no requests for 10 minutes"))
 	bob.click(".submit .danger")
 	bob.waitFor("the result", has("#message", "is blocked"))
+
+	// Eve is only a viewer. She sees what Bob has done, but can change nothing.
 	eve := openAs("eve@example.com")
 	eve.waitFor("the change", has("#changes", "bob@example.com"))
 	eve.waitFor("no buttons", lacks("#breakers button"))
@@ -85,6 +107,7 @@ func TestPageBehindSingleSignOn(t *testing.T) {
 	bob.waitFor("the forms of an operator", hasActions("explain,purge"))
 	eve.waitFor("the forms of a viewer", hasActions("explain"))
 
+	// Among the customers, a viewer can look up one caller, but not list them.
 	bob.click("#customers-tab")
 	bob.waitFor("the forms of an operator", hasActions("revoke,addBlock"))
 	eve.click("#customers-tab")

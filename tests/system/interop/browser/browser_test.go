@@ -68,7 +68,8 @@ func openPage(t *testing.T, address string) *page {
 	t.Cleanup(cancel)
 	p := &page{t: t, ctx: ctx, origin: u.Scheme + "://" + u.Host}
 	chromedp.ListenTarget(ctx, p.observe)
-	p.run("open "+address, network.Enable(), log.Enable(), runtime.Enable(), chromedp.EmulateViewport(1280, 900), chromedp.Navigate(address))
+	p.run("open "+address, network.Enable(), log.Enable(), runtime.Enable(),
+		chromedp.EmulateViewport(1280, 900), chromedp.Navigate(address))
 	t.Cleanup(func() {
 		if t.Failed() {
 			var text string
@@ -116,6 +117,7 @@ func (p *page) takeProblems() []string {
 	return problems
 }
 
+// expectNoProblems fails the test for each exception, logged error and request to another origin since the last call.
 func (p *page) expectNoProblems() {
 	p.t.Helper()
 	for _, problem := range p.takeProblems() {
@@ -123,6 +125,7 @@ func (p *page) expectNoProblems() {
 	}
 }
 
+// run runs actions in the browser, and ends the test if one fails.
 func (p *page) run(what string, actions ...chromedp.Action) {
 	p.t.Helper()
 	if err := chromedp.Run(p.ctx, actions...); err != nil {
@@ -166,8 +169,9 @@ func (p *page) press(keys string) {
 // resize changes the window and the preferred color scheme, which is light or dark.
 func (p *page) resize(scheme string, width, height int64) {
 	p.t.Helper()
+	features := []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}
 	p.run("change the window",
-		emulation.SetEmulatedMedia().WithFeatures([]*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}),
+		emulation.SetEmulatedMedia().WithFeatures(features),
 		chromedp.EmulateViewport(width, height))
 }
 
@@ -176,9 +180,9 @@ func (p *page) click(selector string) {
 	p.t.Helper()
 	// Escape closes all dialogs at once if they were opened without a gesture.
 	asGesture := func(params *runtime.EvaluateParams) *runtime.EvaluateParams { return params.WithUserGesture(true) }
-	p.waitFor(selector, fmt.Sprintf(
-		`((e) => e?.checkVisibility() && !e.disabled && (e.focus(), e.click(), true))(document.querySelector(%q))`, selector),
-		asGesture)
+	const click = `((e) => e?.checkVisibility() && !e.disabled && (e.focus(), e.click(), true))` +
+		`(document.querySelector(%q))`
+	p.waitFor(selector, fmt.Sprintf(click, selector), asGesture)
 }
 
 // fill sets the value of an input or a select, as a user would.

@@ -22,20 +22,43 @@ type cluster struct {
 	users, catalog *harness.Upstream
 }
 
+// startCluster starts the nodes as processes, and waits until they use Redis. It skips the test without a browser.
 func startCluster(t *testing.T) *cluster {
 	t.Helper()
 	requireBrowser(t)
-	c := &cluster{t: t, redis: harness.StartRedis(t), users: harness.StartUpstream(t), catalog: harness.StartUpstream(t)}
+	c := &cluster{
+		t:       t,
+		redis:   harness.StartRedis(t),
+		users:   harness.StartUpstream(t),
+		catalog: harness.StartUpstream(t),
+	}
+
 	c.nodes = harness.StartProcesses(t, 3, harness.Config{
-		Token:  adminToken,
-		Redis:  c.redis.Addr,
-		Global: "rps: 5000, burst: 6000",
-		More:   "plans: {default: [{quota: 5, per: month}]}",
-		Routes: []string{
-			`path: "/users/*", upstream: "` + c.users.URL + `", strip_prefix: "/users", methods: [GET, POST], breaker: {failures: 3, open_ms: 3600000}, retry: {attempts: 0}, rate_limit: [{rps: 400, burst: 600, key_by: ip}, {rate: 90000, per: hour, burst: 9000, key_by: ip, name: users-hourly}]`,
-			`path: "/catalog/*", upstream: "` + c.catalog.URL + `", strip_prefix: "/catalog", methods: [GET], rate_limit: {rate: 30, per: hour, burst: 30, key_by: ip}`,
-			`path: "/search", upstream: "` + c.catalog.URL + `", auth_optional: true`,
-		},
+		Token: adminToken,
+		Redis: c.redis.Addr,
+		Sections: `
+global_rate_limit: {rps: 5000, burst: 6000}
+plans:
+  default: [{quota: 5, per: month}]
+routes:
+  - path: /users/*
+    upstream: ` + c.users.URL + `
+    strip_prefix: /users
+    methods: [GET, POST]
+    breaker: {failures: 3, open_ms: 3600000}
+    retry: {attempts: 0}
+    rate_limit:
+      - {rps: 400, burst: 600, key_by: ip}
+      - {rate: 90000, per: hour, burst: 9000, key_by: ip, name: users-hourly}
+  - path: /catalog/*
+    upstream: ` + c.catalog.URL + `
+    strip_prefix: /catalog
+    methods: [GET]
+    rate_limit: {rate: 30, per: hour, burst: 30, key_by: ip}
+  - path: /search
+    upstream: ` + c.catalog.URL + `
+    auth_optional: true
+`,
 	})
 	harness.WaitForRedis(t, c.nodes...)
 	return c

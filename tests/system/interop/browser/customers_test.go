@@ -21,20 +21,29 @@ type paidAPI struct {
 	redis *harness.Redis
 }
 
+// startPaidAPI starts a node whose route /a has a monthly quota for each keyBy: 5 on the plan default, 100 on pro, and
+// no limit on enterprise.
 func startPaidAPI(t *testing.T, keyBy string) *paidAPI {
 	t.Helper()
 	requireBrowser(t)
 	redis := harness.StartRedis(t)
-	n := harness.Start(t, harness.Config{
+	node := harness.Start(t, harness.Config{
 		Token: adminToken,
 		Redis: redis.Addr,
-		More:  "plans: {default: [], pro: [], enterprise: []}",
-		Routes: []string{`path: /a, respond: {}, auth_required: true, rate_limit: {name: calls, key_by: "` + keyBy +
-			`", quota: 5, per: month, by_plan: {pro: 100, enterprise: unlimited}, strict: true}`},
+		Sections: `
+plans: {default: [], pro: [], enterprise: []}
+routes:
+  - path: /a
+    respond: {}
+    auth_required: true
+    rate_limit:
+      {name: calls, key_by: "` + keyBy + `", quota: 5, per: month,
+       by_plan: {pro: 100, enterprise: unlimited}, strict: true}
+`,
 	}.YAML())
-	n.Token = adminToken
-	harness.WaitForRedis(t, n)
-	return &paidAPI{t: t, node: n, redis: redis}
+	node.Token = adminToken
+	harness.WaitForRedis(t, node)
+	return &paidAPI{t: t, node: node, redis: redis}
 }
 
 // token returns a JWT whose user and org both have the name.
@@ -44,6 +53,7 @@ func (a *paidAPI) token(name, plan string) string {
 	return harness.SignToken(a.t, "HS256", harness.Secret, claims)
 }
 
+// addKey adds an API key with the claim org, and returns its secret.
 func (a *paidAPI) addKey(name, org string) string {
 	a.t.Helper()
 	var added struct{ Key string }
@@ -62,6 +72,7 @@ func (a *paidAPI) expect(requests int, token string, want int) {
 	}
 }
 
+// openCustomers opens the view Customers of the cluster page, and logs in.
 func (a *paidAPI) openCustomers() *page {
 	a.t.Helper()
 	p := openPage(a.t, "http://"+a.node.Admin+"/#customers")
@@ -79,13 +90,15 @@ func hasFirstCaller(name, amount, bar string) string {
 func TestRaiseAndBlockACustomer(t *testing.T) {
 	t.Parallel()
 	api := startPaidAPI(t, "user")
+
+	// These callers use about as much as the customer, or more, but are not at their limit.
 	for i := range 30 {
 		api.expect(6, api.token(fmt.Sprint("larger", i), "pro"), 200)
 	}
 	api.expect(4, api.token("almost", "default"), 200)
 	api.expect(7, api.token("giant", "enterprise"), 200)
 
-	const name = `<img src=x>&key=a#"`
+	const name = `<img src=x>&key=a#"` // must be escaped in HTML and in URLs
 	customer := api.token(name, "default")
 	api.expect(5, customer, 200)
 	api.expect(1, customer, 429)
@@ -93,8 +106,10 @@ func TestRaiseAndBlockACustomer(t *testing.T) {
 	p := api.openCustomers()
 	p.waitFor("the customer first", hasFirstCaller(name, "5 of 5", "100%")+" && "+has("#usage tr", "used up"))
 	p.waitFor("a mark from 80 %", has("#usage tr:nth-child(2) .warn", "80 %"))
+
 	p.fill("#search", "giant")
 	p.waitFor("no bar without a limit", has("#usage tr:only-child", "unlimited")+" && "+lacks("#usage .bar"))
+
 	p.fill("#search", "img")
 	p.click("#usage button")
 	p.waitFor("the refusal", has("#caller-result", "monthly quota used up"))
@@ -115,6 +130,7 @@ func TestRaiseAndBlockACustomer(t *testing.T) {
 	if until := blocks[0].Until; until.Before(earliestEnd) || time.Until(until) > 25*time.Hour {
 		t.Errorf("the block ends at %s, want in a day", until)
 	}
+
 	p.waitFor("the block", has("#usage tr", "blocked")+" && "+has("#blocks", name))
 	api.expect(1, customer, 403)
 	p.click("#caller .heading button")
@@ -122,6 +138,8 @@ func TestRaiseAndBlockACustomer(t *testing.T) {
 	p.submit("unblock", "Unblocked "+name)
 	api.expect(1, customer, 200)
 	p.submit("endOverride", "has ended")
+
+	// The bill has the 5 requests of the plan, 1 after the raise and 1 after the block.
 	p.waitFor("the plan's allowance, and the whole bill", hasFirstCaller(name, "7 of 5", "100%"))
 	p.waitFor("empty lists", lacks("#overrides li, #blocks li"))
 	api.expect(1, customer, 429)
@@ -131,17 +149,25 @@ func TestRaiseAndBlockACustomer(t *testing.T) {
 func TestPanelNamesTheLimitThatRefused(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
-	n := harness.Start(t, harness.Config{
+	node := harness.Start(t, harness.Config{
 		Token: adminToken,
 		Redis: harness.StartRedis(t).Addr,
-		More: `global_rate_limit: {key_by: global, rate: 3, per: day, strict: true}
-plans: {default: [], pro: [{name: calls, key_by: user, quota: 2, per: month, strict: true}]}`,
-		Routes: []string{`path: /a, respond: {}, auth_required: true`},
+		Sections: `
+global_rate_limit: {key_by: global, rate: 3, per: day, strict: true}
+plans:
+  default: []
+  pro: [{name: calls, key_by: user, quota: 2, per: month, strict: true}]
+routes:
+  - path: /a
+    respond: {}
+    auth_required: true
+`,
 	}.YAML())
-	n.Token = adminToken
-	harness.WaitForRedis(t, n)
+	node.Token = adminToken
+	harness.WaitForRedis(t, node)
 
-	api := &paidAPI{t: t, node: n}
+	// heavy is refused by its own quota of 2. acme is refused because the others have used the global limit of 3.
+	api := &paidAPI{t: t, node: node}
 	api.expect(2, api.token("heavy", "pro"), 200)
 	api.expect(1, api.token("heavy", "pro"), 429)
 	api.expect(1, api.token("other", "pro"), 200)
@@ -196,13 +222,15 @@ func TestCustomerWithSeveralKeys(t *testing.T) {
 
 	p.click("#usage button")
 	p.openForm("blockCaller")
-	p.waitFor("what it covers", has("#action", "2 API keys of the org acme: app, web. It does not block users with a JWT"))
+	p.waitFor("what it covers",
+		has("#action", "2 API keys of the org acme: app, web. It does not block users with a JWT"))
 	p.confirm("Blocked key:app, key:web")
 	p.waitFor("the blocks", has("#usage tr", "2 of 2 keys blocked"))
 	api.expect(1, web, 403)
 	api.expect(1, app, 403)
 	api.expect(1, stranger, 200)
 
+	// After one key has moved to a larger plan, the org has used 3 + 47 of its 100 requests.
 	p.submit("unblock", "Unblocked")
 	p.submit("changePlan", "app is now on the plan pro", "plan", "pro")
 	api.expect(47, app, 200)
@@ -211,26 +239,33 @@ func TestCustomerWithSeveralKeys(t *testing.T) {
 	p.waitFor("that the key has kept its org", hasFirstCaller("acme", "50 of 100", "50%"))
 	p.expectNoProblems()
 
+	// Without Redis a block still works, but the page warns that it may be lost.
 	api.redis.Stop()
 	p.click("#usage button")
 	p.submit("blockCaller", "not durable")
 	api.expect(1, web, 403)
 }
 
-// Customers can choose the name of their org.
+// Customers can choose the name of their org. What an operator does to the org "key:web" must not reach the key web.
 func TestOrgThatIsNamedLikeAnAPIKey(t *testing.T) {
 	t.Parallel()
 	api := startPaidAPI(t, "claim:org")
 	victim := api.addKey("web", "victim")
-	claims := map[string]any{"iss": "api-gateway", "sub": "eve", "org": "key:web", "exp": time.Now().Add(time.Hour).Unix()}
+	claims := map[string]any{
+		"iss": "api-gateway",
+		"sub": "eve",
+		"org": "key:web",
+		"exp": time.Now().Add(time.Hour).Unix(),
+	}
 	imitator := harness.SignToken(t, "HS256", harness.Secret, claims)
 	api.expect(4, victim, 200)
 	api.expect(5, imitator, 200)
 
 	p := api.openCustomers()
-	p.click("#usage button")
+	p.click("#usage button") // the first row is the imitator, who is used up
 	p.submit("raiseLimit", "is 20 until", "number", "20")
 	p.submit("resetUsage", "Refunded 5")
+
 	p.waitFor("the other bill, unchanged", hasFirstCaller("victim", "4 of 5", "80%"))
 	api.expect(20, imitator, 200)
 }
@@ -254,6 +289,7 @@ func (p *page) holdResponses() (release func()) {
 	return func() { eval[bool](p, `(release(), true)`) }
 }
 
+// While a response is late, the page shows no stale numbers, and does not lose a secret that is shown only once.
 func TestSlowResponses(t *testing.T) {
 	t.Parallel()
 	api := startPaidAPI(t, "claim:org")
@@ -267,9 +303,11 @@ func TestSlowResponses(t *testing.T) {
 
 	p.openForm("rotateKey")
 	p.click(".submit button")
-	eval[bool](p, `(document.querySelector("#action").addEventListener("close", () => { window.wasClosed = true; }), true)`)
+	eval[bool](p, `(document.querySelector("#action")
+		.addEventListener("close", () => { window.wasClosed = true; }), true)`)
 	p.click(".submit button:last-child")
 	p.waitFor("that the user has tried to close the form", "window.wasClosed")
+
 	release()
 	p.waitFor("the new secret", has("#action[open]", "Copy the key now"))
 }
@@ -278,14 +316,21 @@ func TestSlowResponses(t *testing.T) {
 func TestAnonymousCallerWithoutRedis(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
-	n := harness.Start(t, harness.Config{
+	node := harness.Start(t, harness.Config{
 		Token: adminToken,
-		Routes: []string{
-			`path: /a, respond: {}, rate_limit: {key_by: "header:X-Team", rate: 1, per: day}`,
-			`path: /b, respond: {}, rate_limit: {key_by: ip, quota: 1, per: month}`,
-		},
+		Sections: `
+routes:
+  - path: /a
+    respond: {}
+    rate_limit: {key_by: "header:X-Team", rate: 1, per: day}
+  - path: /b
+    respond: {}
+    rate_limit: {key_by: ip, quota: 1, per: month}
+`,
 	}.YAML())
-	api := &paidAPI{t: t, node: n}
+
+	// The requests have no X-Team and no valid token, so the caller is known only by its address.
+	api := &paidAPI{t: t, node: node}
 	api.expect(1, "none", 200)
 	api.expect(1, "none", 429)
 
@@ -301,6 +346,7 @@ func TestAnonymousCallerWithoutRedis(t *testing.T) {
 	p.submit("unblock", "Unblocked")
 	api.expect(1, "none", 200)
 
+	// The block of a whole network can be ended from the dialog of one of its addresses.
 	p.click("#caller .heading button")
 	p.submit("addBlock", "Blocked", "value", "127.0.0.0/24")
 	p.click("#search-form button")

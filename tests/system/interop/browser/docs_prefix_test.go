@@ -2,7 +2,6 @@ package browser
 
 import (
 	"cmp"
-	"fmt"
 	"io"
 	"net/http"
 	"os"
@@ -16,6 +15,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// Swagger UI finds its documents and sends requests even if a proxy publishes the gateway below a path prefix.
 func TestSwaggerUIBelowPrefix(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
@@ -28,16 +28,29 @@ paths: {/items: {get: {responses: {200: {description: OK}}}}}`
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		io.WriteString(w, cmp.Or(documents[r.URL.Path], "received "+r.URL.Path))
 	})
-	route := func(name, more string) string {
-		return fmt.Sprintf("name: %s, path: /%[1]s/*, strip_prefix: /%[1]s, upstream: %q, %s", name, upstream.URL, more)
-	}
-	n := harness.Start(t, harness.Config{Routes: []string{
-		route("shop", "openapi: /v3"),
-		route("old", "openapi: /v2"),
-		route("hosted", "openapi: /v3, hosts: [127.0.0.1]"),
-		`path: /hello, upstream: "` + upstream.URL + `"`,
-	}}.YAML())
-	root := startNginxWithPrefix(t, n.Addr)
+
+	node := harness.Start(t, harness.Config{Upstream: upstream.URL, Sections: `
+routes:
+  - name: shop
+    path: /shop/*
+    strip_prefix: /shop
+    upstream: ${UPSTREAM}
+    openapi: /v3
+  - name: old
+    path: /old/*
+    strip_prefix: /old
+    upstream: ${UPSTREAM}
+    openapi: /v2
+  - name: hosted
+    path: /hosted/*
+    strip_prefix: /hosted
+    upstream: ${UPSTREAM}
+    openapi: /v3
+    hosts: [127.0.0.1]
+  - path: /hello
+    upstream: ${UPSTREAM}
+`}.YAML())
+	root := startNginxWithPrefix(t, node.Addr)
 
 	p := openPage(t, root+"/docs")
 	p.tryItOut("/shop/items", "received /items")

@@ -18,8 +18,14 @@ func TestSwaggerUISendsRequests(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
 	upstream := harness.StartUpstream(t)
-	n := harness.Start(t, harness.Config{Routes: []string{`path: "/hello", upstream: "` + upstream.URL + `", methods: [GET]`}}.YAML())
-	p := openPage(t, n.URL("/docs"))
+	node := harness.Start(t, harness.Config{Upstream: upstream.URL, Sections: `
+routes:
+  - path: /hello
+    upstream: ${UPSTREAM}
+    methods: [GET]
+`}.YAML())
+
+	p := openPage(t, node.URL("/docs"))
 	p.tryItOut("/hello", `"path": "/hello"`)
 	p.expectNoProblems()
 }
@@ -37,6 +43,7 @@ func (p *page) tryItOut(path, want string) {
 	p.waitFor("the response of the upstream", has(".live-responses-table", want))
 }
 
+// selectAPI chooses an API from the list of Swagger UI.
 func (p *page) selectAPI(name string) {
 	p.t.Helper()
 	p.run("select "+name, chromedp.Evaluate(fmt.Sprintf(`{
@@ -46,6 +53,8 @@ func (p *page) selectAPI(name string) {
 	}`, name), nil))
 }
 
+// Swagger 2 and OpenAPI 3 documents name internal addresses, but their requests must go through the gateway. A hostile
+// document must not make the browser request anything.
 func TestSwaggerUIShowsTheDocumentsOfUpstreams(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
@@ -75,6 +84,7 @@ info:
     <link rel="stylesheet" href="/hostile/trap"> <style>@import "/hostile/trap";</style>
 paths: {/items: {get: {servers: [{url: //trap.localhost}], responses: {200: {$ref: /hostile/trap}}}}}`,
 	}
+
 	upstream := harness.StartUpstream(t)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		if strings.Contains(r.URL.Path, "trap") {
@@ -82,31 +92,58 @@ paths: {/items: {get: {servers: [{url: //trap.localhost}], responses: {200: {$re
 		}
 		io.WriteString(w, cmp.Or(documents[r.URL.Path], "received "+r.URL.Path+" from "+r.Header.Get("X-User-ID")))
 	})
-	route := func(name, more string) string {
-		return fmt.Sprintf("name: %s, path: /%[1]s/*, strip_prefix: /%[1]s, upstream: %q, %s", name, upstream.URL, more)
-	}
-	n := harness.Start(t, harness.Config{Routes: []string{
-		`name: down, path: /down, upstream: "http://127.0.0.1:1", openapi: /v3`,
-		route("shop", "openapi: /v3, auth_required: true"),
-		route("old", "openapi: /v2, auth_required: true"),
-		route("hosted", `openapi: /v3, hosts: [shop.localhost], cors: {allow_origins: ["*"]}`),
-		route("hostile", "openapi: /hostile"),
-	}}.YAML())
 
-	p := openPage(t, n.URL("/docs"))
+	node := harness.Start(t, harness.Config{Upstream: upstream.URL, Sections: `
+routes:
+  - name: down
+    path: /down
+    upstream: http://127.0.0.1:1
+    openapi: /v3
+  - name: shop
+    path: /shop/*
+    strip_prefix: /shop
+    upstream: ${UPSTREAM}
+    openapi: /v3
+    auth_required: true
+  - name: old
+    path: /old/*
+    strip_prefix: /old
+    upstream: ${UPSTREAM}
+    openapi: /v2
+    auth_required: true
+  - name: hosted
+    path: /hosted/*
+    strip_prefix: /hosted
+    upstream: ${UPSTREAM}
+    openapi: /v3
+    hosts: [shop.localhost]
+    cors: {allow_origins: ["*"]}
+  - name: hostile
+    path: /hostile/*
+    strip_prefix: /hostile
+    upstream: ${UPSTREAM}
+    openapi: /hostile
+`}.YAML())
+
+	p := openPage(t, node.URL("/docs"))
 	p.waitFor("the error of the first API", has("#message", "could not be reached"))
+
 	for _, api := range []string{"shop", "old"} {
 		p.selectAPI(api)
 		p.waitFor("the question for a token", has("#message", "only to authorized users"))
 		p.takeProblems() // the browser logs the 502 and the 401
 		p.run("enter a token", chromedp.SetValue("#token", harness.Token(t, "alice"), chromedp.ByQuery),
 			chromedp.Click("#login button", chromedp.ByQuery))
+
 		p.tryItOut("/"+api+"/v1/items", "received /v1/items from alice")
 		p.waitFor("a resolved reference", has(".opblock.is-open", "Found by reference"))
 		p.expectNoProblems()
 	}
+
 	p.selectAPI("hosted")
 	p.tryItOut("/hosted/v1/items", "received /v1/items")
+
+	// The upstream fails the test if the browser falls into a trap.
 	p.selectAPI("hostile")
 	p.tryItOut("/hostile/items", "received /items")
 }

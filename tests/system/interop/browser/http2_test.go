@@ -24,17 +24,24 @@ func TestHTTP2AndGRPCWeb(t *testing.T) {
 	requireBrowser(t)
 	upstream := harness.StartUpstream(t)
 	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "gateway")
-	routes := []string{`path: "/*", upstream: "h2c://` + upstream.Addr + `"`}
-	other := harness.Start(t, harness.Config{Routes: routes}.YAML())
-	n := harness.Start(t, harness.Config{
+
+	routes := `
+routes:
+  - path: /*
+    upstream: h2c://` + upstream.Addr
+	other := harness.Start(t, harness.Config{Sections: routes}.YAML()) // only serves the page of another origin
+	node := harness.Start(t, harness.Config{
 		Server: fmt.Sprintf("drain_delay_ms: 0, tls: {cert_file: %q, key_file: %q}", certFile, keyFile),
-		Routes: routes,
-		More:   fmt.Sprintf(`cors: {allow_origins: [%q], allow_headers: [Content-Type, X-Grpc-Web]}`, other.URL("")),
+		Sections: routes + `
+cors:
+  allow_origins: ["` + other.URL("") + `"]
+  allow_headers: [Content-Type, X-Grpc-Web]
+`,
 	}.YAML())
 
 	p := openPage(t, other.URL("/hello"))
 	p.run("accept the certificate", security.SetIgnoreCertificateErrors(true))
-	p.origin = "https://" + n.Addr
+	p.origin = "https://" + node.Addr
 	p.run("call a method", chromedp.Evaluate(fmt.Sprintf(callEcho, p.origin+"/echo.Echo/Call"), nil))
 	p.waitFor("the message and the status", `window.reply?.includes("hello") && window.reply.includes("grpc-status")`)
 

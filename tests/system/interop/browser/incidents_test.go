@@ -28,28 +28,32 @@ func startShop(t *testing.T) (*cluster, map[string]*harness.Upstream) {
 		"catalog": `methods: [GET], rate_limit: {rps: 200}`,
 	}
 	services := map[string]*harness.Upstream{}
-	var routes []string
+	sections := `
+global_rate_limit: {rps: 5000}
+routes:
+`
 	for _, name := range []string{
 		"accounts", "billing", "cart", "catalog", "coupons", "delivery", "feeds", "gifts", "images", "invoices",
 		"loyalty", "mail", "news", "offers", "orders", "payments", "reports", "search", "stock", "users",
 	} {
 		services[name] = harness.StartUpstream(t)
 		for _, prefix := range []string{"", "/v2", "/v3", "/mobile", "/partner", "/internal"} {
-			routes = append(routes,
-				fmt.Sprintf(`path: "%s/%s/*", upstream: %q, %s`, prefix, name, services[name].URL, settings[name]))
+			sections += fmt.Sprintf(`  - {path: "%s/%s/*", upstream: %q, %s}`+"\n",
+				prefix, name, services[name].URL, settings[name])
 		}
 	}
+
 	c := &cluster{t: t, redis: harness.StartRedis(t), users: services["users"], catalog: services["catalog"]}
-	c.nodes = harness.StartProcesses(t, 3,
-		harness.Config{Token: adminToken, Redis: c.redis.Addr, Global: "rps: 5000", Routes: routes})
+	c.nodes = harness.StartProcesses(t, 3, harness.Config{Token: adminToken, Redis: c.redis.Addr, Sections: sections})
 	harness.WaitForRedis(t, c.nodes...)
+
 	c.send(15, "", "/catalog/7")
 	c.send(30, "",
 		"/catalog/7", "/accounts/1", "/search/a", "/cart/1", "/billing/1", "/v2/catalog/7", "/users/1", "/wp-login.php")
 	return c, services
 }
 
-// send sends requests to all nodes until the test ends.
+// send sends rate requests a second to all nodes until the test ends. If token is empty, they are anonymous.
 func (c *cluster) send(rate int, token string, paths ...string) {
 	ctx, cancel := context.WithCancel(context.Background())
 	load := harness.Load{Count: 100_000, Rate: rate, Token: token}
@@ -85,6 +89,8 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	p.logIn()
 	p.findOnFirstScreen("No problems: 3 nodes, 120 routes", "")
 	p.waitFor("the unmatched requests", has(`[data-route="unmatched"] [data-label="4xx"]`, "100 %"))
+
+	// A slow route and its backend move to the top of their tables.
 	c.send(3, "", "/partner/stock/7?delay_ms=2000") // among the quietest, and near the end of the file
 	slowRow := func(table, name string) string {
 		row := table + " tr:first-child"
@@ -98,6 +104,7 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	}
 	p.screenshots("healthy")
 
+	// A client keeps using the secret of a key that was rotated.
 	var added struct{ Key string }
 	c.nodes[0].AdminRequest("POST", "/keys", `{"name": "shop", "scope": "orders"}`).JSON(t, &added)
 	c.nodes[0].AdminRequest("POST", "/keys/shop/rotate", `{"overlap_s": 0}`)
@@ -106,24 +113,30 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	p.waitFor("the failing route first", has("#routes tr:first-of-type", "/partner/orders/*"))
 	p.findOnFirstScreen("No problems", "") // the client is at fault
 
+	// A backend goes down.
 	services["payments"].Stop()
 	p.findOnFirstScreen(services["payments"].Addr+" fails its health check", "connection refused")
 	p.waitFor("a red backend", has("#breakers .down:first-child", "connection refused"))
-	p.waitFor("its idle routes in its row only", has("#breakers .down", "/payments/* and 5 more")+" && !"+has("#routes", "/payments/*"))
+	p.waitFor("its idle routes in its row only",
+		has("#breakers .down", "/payments/* and 5 more")+" && !"+has("#routes", "/payments/*"))
 
+	// A node crashes.
 	lost := c.nodes[2].Cluster().Self
 	c.nodes[2].Kill()
 	p.findOnFirstScreen(lost+" is lost", "")
 	p.waitFor("a red node", has("#nodes .down", lost))
 	p.screenshots("incidents")
 
+	// The note about the rotated key leads to the details of its route.
 	p.click(`#problems [data-kind="note"] button`)
-	p.waitFor("what applies to the route", has("#route-facts", "with token, only some addresses, required claims")+" && "+
-		has("#route-facts", "all routes")+" && "+has("#route-settings", `allow: ["127.0.0.0/8"]`))
+	p.waitFor("what applies to the route",
+		has("#route-facts", "with token, only some addresses, required claims")+" && "+
+			has("#route-facts", "all routes")+" && "+has("#route-settings", `allow: ["127.0.0.0/8"]`))
 	p.waitFor("4xx in the chart", `document.querySelector("#route-chart").children[1].getBBox().height > 0`)
 	p.screenshots("route")
 	p.press(kb.Escape)
 
+	// A breaker opens, the configurations drift apart, and Redis goes down.
 	c.openBreaker()
 	p.findOnFirstScreen("breaker of "+c.users.Addr+" is open", "status 503")
 	c.changeConfig()
@@ -137,20 +150,23 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	p.expectNoProblems()
 }
 
+// With 1,000 routes to 200 backends, the page stays short: it shows 5 of each, the failing ones first.
 func TestLargeConfiguration(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
-	var routes []string
+	routes := "routes:\n"
 	for i := range 1000 { // only the last backend gets requests
-		routes = append(routes,
-			fmt.Sprintf(`path: "/team%d/*", upstream: "http://127.0.0.1:%d", rate_limit: {rps: 100}`, i, 200-i%200))
+		routes += fmt.Sprintf(`  - {path: "/team%d/*", upstream: "http://127.0.0.1:%d", rate_limit: {rps: 100}}`+"\n",
+			i, 200-i%200)
 	}
-	n := harness.Start(t, harness.Config{Routes: routes}.YAML())
-	p := openPage(t, "http://"+n.Admin+"/")
-	p.waitFor("collapsed lists", has("#routes-more", "995 more without problems")+" && "+has("#breakers-more", "195 more"))
+	node := harness.Start(t, harness.Config{Sections: routes}.YAML())
+
+	p := openPage(t, "http://"+node.Admin+"/")
+	p.waitFor("collapsed lists",
+		has("#routes-more", "995 more without problems")+" && "+has("#breakers-more", "195 more"))
 
 	// A route is failing only after several recent errors, so the requests must not wait for a slow browser.
-	c := &cluster{t: t, nodes: []*harness.Node{n}}
+	c := &cluster{t: t, nodes: []*harness.Node{node}}
 	c.send(10, "", "/team999/a")
 	p.waitFor("the last route first", has("#routes tr.down:first-of-type", "/team999/*")+" && "+
 		has("#problems", "127.0.0.1:1 cannot be reached"))
@@ -166,8 +182,12 @@ func TestLargeConfiguration(t *testing.T) {
 		return performance.now() - start;
 	}))`))
 	p.screenshots("1000-routes")
+
+	// The button adds 100 rows.
 	p.click("#routes-more button")
 	p.waitFor("more routes", has("#routes-more", "895 more"))
+
+	// The filter ignores case. The backend of this route has the port 200 - 777%200 = 23.
 	p.click("#filter")
 	p.press("TEAM777")
 	p.waitFor("one route", has("#routes-more", "1 of 1,000 match"))
@@ -187,12 +207,17 @@ func TestSlownessIsOnTheFirstScreen(t *testing.T) {
 	redis := harness.StartRelay(t, harness.StartRedis(t).Addr)
 	slow := harness.StartUpstream(t)
 	slow.Handle(func(http.ResponseWriter, *http.Request) { time.Sleep(1500 * time.Millisecond) })
-	route := fmt.Sprintf(`path: "/tiles/*", upstreams: [{url: %q}, {url: %q}, {url: %q}]`,
-		slow.URL, harness.StartUpstream(t).URL, harness.StartUpstream(t).URL)
+	routes := `
+routes:
+  - path: /tiles/*
+    upstreams:
+      - url: ` + slow.URL + `
+      - url: ` + harness.StartUpstream(t).URL + `
+      - url: ` + harness.StartUpstream(t).URL
 
 	c := &cluster{t: t}
 	c.nodes = harness.StartProcesses(t, 3,
-		harness.Config{Token: adminToken, Redis: redis.Addr, RedisTimeout: 750, Routes: []string{route}})
+		harness.Config{Token: adminToken, Redis: redis.Addr, RedisTimeout: 750, Sections: routes})
 	harness.WaitForRedis(t, c.nodes...)
 	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
 	p.logIn()
@@ -220,12 +245,19 @@ func TestSlownessIsOnTheFirstScreen(t *testing.T) {
 	}
 }
 
+// The page reports an upstream whose host name is not in DNS, and gives the long error a whole row.
 func TestNameThatDoesNotResolve(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
 	n := harness.StartProcess(t, harness.Config{
-		Token:  adminToken,
-		Routes: []string{`path: /a, upstream: "http://127.0.0.1:1"`, `path: /b, upstream: "http://a-name-that-is-gone.invalid"`},
+		Token: adminToken,
+		Sections: `
+routes:
+  - path: /a
+    upstream: http://127.0.0.1:1
+  - path: /b
+    upstream: http://a-name-that-is-gone.invalid
+`,
 	}.YAML())
 	p := openPage(t, "http://"+n.Admin+"/")
 	p.logIn()

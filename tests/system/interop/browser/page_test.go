@@ -28,24 +28,30 @@ func TestClusterPage(t *testing.T) {
 	p.click("#customers-tab")
 	p.waitFor("the quota", has("#plans", "requests a month per user\n\t5"))
 	p.click("#health-tab")
+
 	c.openBreaker()
 	p.waitFor("the open breaker", has(c.breakerRow(), "open")+" && "+has("#events", "breaker opened"))
 	p.waitForMark("breaker opened")
 	c.overrideBreakerByKeyboard(p)
 	c.users.Heal()
+
 	c.restartRedis(p)
+
 	c.changeConfig()
 	row := fmt.Sprintf(`[data-name="%s"]`, c.nodes[1].Cluster().Self)
 	p.waitFor("the node with another configuration", has(row, "drift")+" && "+has("#summary", "2 versions"))
+
 	c.killNode(p)
 	p.expectNoProblems()
 
+	// The node that serves the page hangs for a while.
 	c.nodes[0].Signal(syscall.SIGSTOP)
 	p.waitFor("that it is disconnected", has("#link", "disconnected")+` && document.title.includes("disconnected")`)
 	c.nodes[0].Signal(syscall.SIGCONT)
 	p.waitFor("that it is connected again", has("#link", "live")+` && !document.title.includes("disconnected")`)
 }
 
+// waitForMark waits until the chart marks an event with the label.
 func (p *page) waitForMark(label string) {
 	p.t.Helper()
 	p.waitFor("the mark "+label,
@@ -77,7 +83,8 @@ func (p *page) logIn() {
 	p.t.Helper()
 	p.waitFor("the login form", `document.activeElement?.id === "token"`)
 	p.press("another-token-than-the-admin-token" + kb.Enter)
-	p.waitFor("that the token is wrong", has("main", "not the admin token")+` && document.activeElement?.id === "token"`)
+	p.waitFor("that the token is wrong",
+		has("main", "not the admin token")+` && document.activeElement?.id === "token"`)
 	p.takeProblems() // the browser logs the 401
 	p.press(adminToken + kb.Enter)
 	p.waitFor("the cluster", `document.querySelector("#nodes")`)
@@ -95,6 +102,7 @@ func (c *cluster) overrideBreakerByKeyboard(p *page) {
 	if status := postOverride(c.t, c.nodes[0], c.users.Addr, "Authorization", "Bearer wrong"); status != 401 {
 		c.t.Errorf("got status %d for an override with a wrong token, want 401", status)
 	}
+
 	button := fmt.Sprintf("document.querySelector(%q)", c.breakerRow()+` [data-mode="closed"]`)
 	p.run("remove the focus", chromedp.Evaluate("document.activeElement.blur()", nil))
 	for tabs := 0; !eval[bool](p, "document.activeElement === "+button); tabs++ {
@@ -104,6 +112,7 @@ func (c *cluster) overrideBreakerByKeyboard(p *page) {
 		p.press(kb.Tab)
 	}
 	p.waitFor("the focus", `getComputedStyle(document.activeElement).outlineStyle !== "none"`)
+
 	// The focus survives updates of the page. Requests change the numbers on it.
 	p.run("count updates", chromedp.Evaluate(`window.updates = 0; new MutationObserver(() => window.updates++)
 		.observe(document.body, {subtree: true, childList: true, characterData: true, attributes: true})`, nil))
@@ -114,6 +123,7 @@ func (c *cluster) overrideBreakerByKeyboard(p *page) {
 	if !eval[bool](p, "document.activeElement === "+button) {
 		c.t.Error("the button has lost the focus after an update")
 	}
+
 	p.press(kb.Enter)
 	p.waitFor("the result", has("#message", "is forced to take requests"))
 	testutil.Eventually(c.t, "all nodes know the override", func() bool {
@@ -123,11 +133,14 @@ func (c *cluster) overrideBreakerByKeyboard(p *page) {
 		})
 	})
 	p.waitFor("the override", button+`.ariaPressed === "true"`)
+
 	p.press(kb.Tab + " ") // the next button is Auto
 	p.waitFor("the end of the override", has("#message", "is no longer overridden"))
-	p.waitFor("the button Auto", fmt.Sprintf(`document.querySelector(%q).ariaPressed === "true"`, c.breakerRow()+` [data-mode="auto"]`))
+	p.waitFor("the button Auto",
+		fmt.Sprintf(`document.querySelector(%q).ariaPressed === "true"`, c.breakerRow()+` [data-mode="auto"]`))
 }
 
+// restartRedis stops and starts Redis, and checks that the page shows the outage and its end.
 func (c *cluster) restartRedis(p *page) {
 	c.t.Helper()
 	c.redis.Stop()
@@ -137,12 +150,16 @@ func (c *cluster) restartRedis(p *page) {
 			return n.Ready().Limits == "local"
 		})
 	}
-	p.waitFor("the nodes without Redis", has("#summary", "down for 3 nodes")+" && "+has("#problems", "No Redis on 3 nodes")+" && "+has("#events", "Redis unavailable"))
+	p.waitFor("the nodes without Redis", has("#summary", "down for 3 nodes")+" && "+
+		has("#problems", "No Redis on 3 nodes")+" && "+has("#events", "Redis unavailable"))
 	p.waitForMark("Redis down")
+
 	c.redis.Start()
-	p.waitFor("that all nodes use Redis again", "!"+has("#problems", "No Redis")+" && "+has("#events", "Redis available again"))
+	p.waitFor("that all nodes use Redis again",
+		"!"+has("#problems", "No Redis")+" && "+has("#events", "Redis available again"))
 }
 
+// killNode kills the third node, and checks that the page shows it first as silent and then as lost.
 func (c *cluster) killNode(p *page) {
 	c.t.Helper()
 	name := c.nodes[2].Cluster().Self
@@ -160,10 +177,16 @@ func TestReadOnlyPage(t *testing.T) {
 	requireBrowser(t)
 	upstream := harness.StartUpstream(t)
 	n := harness.Start(t, harness.Config{
-		Secret: "change-me-in-production",
-		Routes: []string{`path: "/a", upstream: "` + upstream.URL + `"`},
+		Secret:   "change-me-in-production",
+		Upstream: upstream.URL,
+		Sections: `
+routes:
+  - path: /a
+    upstream: ${UPSTREAM}
+`,
 	}.YAML())
 	n.Get("/a")
+
 	p := openPage(t, "http://"+n.Admin+"/")
 	p.waitFor("a breaker", `document.querySelector("#breakers button")`)
 	p.waitFor("no buttons", lacks("#breakers button"))
@@ -171,8 +194,12 @@ func TestReadOnlyPage(t *testing.T) {
 	p.waitFor("only forms that change nothing", hasActions("explain"))
 	p.waitFor("the warning", has("#warnings", "jwt.secret"))
 	p.waitFor("no button to log out", `document.querySelector("#logout").hidden`)
+
 	p.click("#customers-tab")
-	p.waitFor("how to fill the view", has("#usage-obstacle", "give a route with authentication a quota")+" && "+hasActions(""))
+	p.waitFor("how to fill the view",
+		has("#usage-obstacle", "give a route with authentication a quota")+" && "+hasActions(""))
+
+	// The admin port does not rely on the page to hide its buttons.
 	if status := postOverride(t, n, upstream.Addr); status != 403 {
 		t.Errorf("got status %d for an override without admin.token, want 403", status)
 	}
@@ -183,31 +210,39 @@ func TestReadOnlyPage(t *testing.T) {
 func TestPageFitsEveryWindow(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
+
+	// Traffic, faults and a key fill every table.
 	c.send(100, "", "/users/1", "/users/2", "/catalog/7", "/search")
 	c.changeConfig()
 	c.openBreaker()
 	c.addKey()
+
 	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
 	p.logIn()
 	p.waitFor("the open breaker", has(c.breakerRow(), "open"))
 	p.waitFor("two configurations", has("#summary", "2 versions"))
 	p.waitFor("the refusals of an exhausted limit", has("#refusals", "429"))
-	checkWindow := func(name, scheme string, width, height int64) {
-		t.Helper()
-		p.resize(scheme, width, height)
+
+	windows := []struct {
+		name, scheme  string
+		width, height int64
+	}{
+		{name: "light", scheme: "light", width: 1280, height: 800},
+		{name: "dark", scheme: "dark", width: 1280, height: 800},
+		{name: "wide", scheme: "light", width: 1920, height: 1000},
+		{name: "tablet", scheme: "light", width: 800, height: 1000},
+		{name: "phone", scheme: "light", width: 360, height: 740},
+		{name: "phone-dark", scheme: "dark", width: 360, height: 740},
+	}
+	for _, window := range windows {
+		p.resize(window.scheme, window.width, window.height)
 		contents := map[string]string{"health": has("#refusals", "429"), "customers": has("#keys", "shop")}
 		for _, view := range []string{"health", "customers"} {
 			p.click("#" + view + "-tab")
 			p.waitFor("the view "+view, "!"+lacks("#"+view+"-view")+" && "+contents[view])
-			p.waitFor("its full width", fmt.Sprintf("document.documentElement.scrollWidth <= %d", width))
-			p.screenshot(view + "-" + name)
+			p.waitFor("its full width", fmt.Sprintf("document.documentElement.scrollWidth <= %d", window.width))
+			p.screenshot(view + "-" + window.name)
 		}
 	}
-	checkWindow("light", "light", 1280, 800)
-	checkWindow("dark", "dark", 1280, 800)
-	checkWindow("wide", "light", 1920, 1000)
-	checkWindow("tablet", "light", 800, 1000)
-	checkWindow("phone", "light", 360, 740)
-	checkWindow("phone-dark", "dark", 360, 740)
 	p.expectNoProblems()
 }

@@ -20,6 +20,8 @@ import (
 func TestPageBehindLoadBalancer(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
+
+	// The load balancer publishes the admin ports below /admin, and takes the nodes in turn.
 	var next atomic.Int64
 	var requests [3]atomic.Int64 // by node
 	mux := http.NewServeMux()
@@ -31,8 +33,10 @@ func TestPageBehindLoadBalancer(t *testing.T) {
 			r.SetURL(&url.URL{Scheme: "http", Host: c.nodes[i].Admin})
 			r.Out.Host = r.In.Host
 		},
-		ErrorLog: log.New(io.Discard, "", 0),
-	})) // the browser cancels requests when it leaves the page
+		ErrorLog: log.New(io.Discard, "", 0), // the browser cancels requests when it leaves the page
+	}))
+
+	// Every other path stands for another application on the same host.
 	var leaked atomic.Bool
 	mux.HandleFunc("/", func(_ http.ResponseWriter, r *http.Request) {
 		leaked.Store(leaked.Load() || len(r.Cookies()) > 0)
@@ -40,17 +44,20 @@ func TestPageBehindLoadBalancer(t *testing.T) {
 	balancer := httptest.NewServer(mux)
 	t.Cleanup(balancer.Close)
 
+	// The view is part of the URL, so it survives a reload and is in the browser's history.
 	p := openPage(t, balancer.URL+"/admin/#customers")
 	p.logIn()
 	showsCustomers := lacks("#health-view") + " && " + has("#usage-footer", "0 callers")
 	p.waitFor("the view in the URL", showsCustomers)
 	p.run("reload", chromedp.Reload())
 	p.waitFor("the same view", showsCustomers)
+
 	p.click("#health-tab")
 	p.waitFor("the other view", lacks("#customers-view"))
 	p.run("go back", chromedp.Evaluate("history.back()", nil))
 	p.waitFor("the previous view", showsCustomers)
 
+	// The session is good for changes too.
 	p.click("#health-tab")
 	p.waitFor("three members", `document.querySelectorAll("#nodes tr").length === 3`)
 	for range 3 { // at each node
@@ -65,11 +72,13 @@ func TestPageBehindLoadBalancer(t *testing.T) {
 		p.waitFor("three members", `document.querySelectorAll("#nodes tr").length === 3`)
 	}
 	p.expectNoProblems()
+
 	for i := range requests {
 		if n := requests[i].Load(); n < 3 {
 			t.Errorf("node %d received %d requests, want at least 3", i, n)
 		}
 	}
+
 	p.run("open a page outside the prefix", chromedp.Navigate(balancer.URL+"/elsewhere"))
 	if leaked.Load() {
 		t.Error("the browser sent the session cookie to a path outside the prefix")

@@ -16,27 +16,34 @@ func TestPageShowsCustomers(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
 	redis := harness.StartRedis(t)
-	n := harness.Start(t, harness.Config{
+	node := harness.Start(t, harness.Config{
 		Token: adminToken,
 		Redis: redis.Addr,
-		More:  "plans: {default: {rps: 500}, pro: [], vip: []}",
-		Routes: []string{`path: /search, respond: {}, auth_required: true, rate_limit: [` +
-			`{name: searches, key_by: user, quota: 5, per: month, by_plan: {pro: 100, vip: 1000000}}, ` +
-			`{name: candidate, key_by: user, rate: 30, per: day, shadow: true}]`},
+		Sections: `
+plans: {default: {rps: 500}, pro: [], vip: []}
+routes:
+  - path: /search
+    respond: {}
+    auth_required: true
+    rate_limit:
+      - {name: searches, key_by: user, quota: 5, per: month, by_plan: {pro: 100, vip: 1000000}}
+      - {name: candidate, key_by: user, rate: 30, per: day, shadow: true}
+`,
 	}.YAML())
-	n.Token = adminToken
-	harness.WaitForRedis(t, n)
+	node.Token = adminToken
+	harness.WaitForRedis(t, node)
 
 	search := func(user, plan string, requests int) {
-		claims := map[string]any{"iss": "api-gateway", "sub": user, "plan": plan, "exp": time.Now().Add(time.Hour).Unix()}
+		expiry := time.Now().Add(time.Hour).Unix()
+		claims := map[string]any{"iss": "api-gateway", "sub": user, "plan": plan, "exp": expiry}
 		for range requests {
-			n.Get("/search", "Authorization", "Bearer "+harness.SignToken(t, "HS256", harness.Secret, claims))
+			node.Get("/search", "Authorization", "Bearer "+harness.SignToken(t, "HS256", harness.Secret, claims))
 		}
 	}
-	search("acme", "pro", 40)
-	search("<b>initech</b>", "default", 6)
+	search("acme", "pro", 40)              // 10 more than the shadow limit would allow
+	search("<b>initech</b>", "default", 6) // 1 more than the quota
 
-	p := openPage(t, "http://"+n.Admin+"/")
+	p := openPage(t, "http://"+node.Admin+"/")
 	p.logIn()
 	p.waitFor("the refusal in words", has("#refusals", "<b>initech</b>: monthly quota used up"))
 	p.waitFor("no plan among the routes", "!"+has("#routes", "plan default"))
@@ -49,7 +56,9 @@ func TestPageShowsCustomers(t *testing.T) {
 
 	p.click("#customers-tab")
 	p.waitFor("the result of the shadow limit", has("#shadows", "10\tacme"))
-	p.waitFor("the plans", has("#plans", "requests a second per user\n\t500\tunlimited")+" && "+has("#plans", "\t5\t100"))
+	p.waitFor("the plans",
+		has("#plans", "requests a second per user\n\t500\tunlimited")+" && "+has("#plans", "\t5\t100"))
+
 	p.fill("#usage-period", "previous")
 	p.waitFor("nobody in the last month", has("#usage-footer", "0 callers"))
 	p.fill("#usage-period", "current")
@@ -59,17 +68,19 @@ func TestPageShowsCustomers(t *testing.T) {
 	p.waitFor("that the month is not over", has("#usage-footer", "provisional"))
 	p.screenshots("usage")
 
+	// The page receives two more states, but does not list the usage again.
 	before := eval[int](p, listings)
 	for _, name := range []string{"first", "second"} {
-		n.AdminRequest(http.MethodPost, "/keys", `{"name": "`+name+`"}`)
+		node.AdminRequest(http.MethodPost, "/keys", `{"name": "`+name+`"}`)
 		p.waitFor("another state", has("#keys", name))
 	}
 	if got := eval[int](p, listings); got != before {
 		t.Errorf("the page has listed the usage %d times by itself", got-before)
 	}
 
+	// The link below the list downloads it as CSV.
 	link := eval[string](p, `document.querySelector("#usage-footer a").href`)
-	file := n.AdminRequest(http.MethodGet, strings.TrimPrefix(link, p.origin), "").Body
+	file := node.AdminRequest(http.MethodGet, strings.TrimPrefix(link, p.origin), "").Body
 	const wantFile = "key,used,limit,plan,quota\nacme,40,searches,pro,100\n'<b>initech</b>,5,searches,default,5\n"
 	if file != wantFile {
 		t.Errorf("the download is %q, want %q", file, wantFile)
@@ -84,20 +95,26 @@ func TestPageShowsCustomers(t *testing.T) {
 
 	redis.Stop()
 	p.click("#refresh")
-	p.waitFor("an error instead of the old list", has("#usage-notices", "▲ the usage is unknown")+` && !document.querySelector("#usage tr")`)
+	p.waitFor("an error instead of the old list",
+		has("#usage-notices", "▲ the usage is unknown")+` && !document.querySelector("#usage tr")`)
 }
 
 // The state that the page receives has only 50 keys.
 func TestFilterFindsEveryKey(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
-	n := harness.Start(t, harness.Config{Token: adminToken, Routes: []string{`path: /a, respond: {}`}}.YAML())
-	n.Token = adminToken
+	node := harness.Start(t, harness.Config{Token: adminToken, Sections: `
+routes:
+  - path: /a
+    respond: {}
+`}.YAML())
+	node.Token = adminToken
 	for i := range 65 {
-		n.AdminRequest(http.MethodPost, "/keys", fmt.Sprintf(`{"name": "shop%02d", "claims": {"org": "Org%02d"}}`, i, i))
+		key := fmt.Sprintf(`{"name": "shop%02d", "claims": {"org": "Org%02d"}}`, i, i)
+		node.AdminRequest(http.MethodPost, "/keys", key)
 	}
 
-	p := openPage(t, "http://"+n.Admin+"/")
+	p := openPage(t, "http://"+node.Admin+"/")
 	p.logIn()
 	p.click("#customers-tab")
 	p.waitFor("a short audit log", `document.querySelectorAll("#changes li").length === 5`)
