@@ -6,21 +6,11 @@ import (
 	"bufio"
 	"context"
 	"net"
-	"runtime"
 	"sync"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
-
-// liveHeap returns the bytes that are in use, without those in pools.
-func liveHeap() int {
-	runtime.GC()
-	runtime.GC()
-	var stats runtime.MemStats
-	runtime.ReadMemStats(&stats)
-	return int(stats.HeapAlloc)
-}
 
 // A request takes its read buffer only when the response arrives, so that a slow upstream costs little memory. The test
 // is not parallel, because it measures the heap.
@@ -32,7 +22,7 @@ func TestWaitingRequestsHaveNoBuffers(t *testing.T) {
 	route := newTestRoute(t, "http://"+listener.Addr().String())
 	var running sync.WaitGroup
 	defer running.Wait()
-	before := liveHeap()
+	before := testutil.LiveHeap()
 
 	// The upstream reads each request, and does not respond.
 	for range requests {
@@ -47,6 +37,6 @@ func TestWaitingRequestsHaveNoBuffers(t *testing.T) {
 	}
 
 	testutil.Eventually(t, "a request needs less memory than one buffer", func() bool {
-		return liveHeap()-before < requests*bufferSize
+		return testutil.LiveHeap()-before < requests*bufferSize
 	})
 }

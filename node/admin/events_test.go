@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -15,6 +14,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // openPage is a client of /events.
@@ -145,7 +145,7 @@ func TestUnreadStreamsShareTheState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		state := status.View{Self: strings.Repeat("x", stateBytes)}
 		port := startWith(t, Options{Page: func() status.View { return state }})
-		before := liveHeap()
+		before := testutil.LiveHeap()
 
 		for range maxSubscribers {
 			port.listen()
@@ -156,20 +156,10 @@ func TestUnreadStreamsShareTheState(t *testing.T) {
 		}
 		synctest.Wait()
 
-		if copies := (liveHeap() - before) / stateBytes; copies >= maxSubscribers/2 {
+		if copies := (testutil.LiveHeap() - before) / stateBytes; copies >= maxSubscribers/2 {
 			t.Errorf("%d streams hold %d times the size of the state", maxSubscribers, copies)
 		}
 	})
-}
-
-// liveHeap is only meaningful in a test that does not run in parallel.
-func liveHeap() int64 {
-	runtime.GC()
-
-	var stats runtime.MemStats
-	runtime.ReadMemStats(&stats)
-
-	return int64(stats.HeapAlloc)
 }
 
 func TestCloseEndsStreamsWithoutReset(t *testing.T) {

@@ -98,6 +98,14 @@ func (r Response) JSON(tb testing.TB, v any) {
 	}
 }
 
+// CheckStatus checks the status of the response. what names the request in the message of a failure.
+func (r Response) CheckStatus(tb testing.TB, what string, want int) {
+	tb.Helper()
+	if r.Status != want {
+		tb.Errorf("%s: got status %d and %.300q, want %d", what, r.Status, r.Body, want)
+	}
+}
+
 // CheckProblem checks an error response of the gateway: its status, its code, and that it reveals
 // nothing but the five documented fields.
 func (r Response) CheckProblem(tb testing.TB, status int, code string) {

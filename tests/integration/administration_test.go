@@ -60,9 +60,9 @@ func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 	}
 	node := startNode(t, config)
 
-	expectStatus(t, "the key from before the outage", node.Get("/private", "X-API-Key", stays), 200)
-	expectStatus(t, "the key from after the outage", node.Get("/private", "X-API-Key", late), 200)
-	expectStatus(t, "the deleted key", node.Get("/private", "X-API-Key", leaks), 401)
+	node.Get("/private", "X-API-Key", stays).CheckStatus(t, "the key from before the outage", 200)
+	node.Get("/private", "X-API-Key", late).CheckStatus(t, "the key from after the outage", 200)
+	node.Get("/private", "X-API-Key", leaks).CheckStatus(t, "the deleted key", 401)
 	expectContains(t, "the audit log", node.AdminRequest("GET", "/cluster", "").Body, `"action": "delete_key"`)
 
 	var list struct {
@@ -343,9 +343,9 @@ routes:
 	key := addKey(t, node, `{"name": "shop"}`)
 	other := addKey(t, node, `{"name": "other"}`)
 
-	expectStatus(t, "the first request of a key", node.Get("/private", "X-API-Key", key), 200)
-	expectStatus(t, "the first request of another key", node.Get("/private", "X-API-Key", other), 200)
-	expectStatus(t, "the second request of a key", node.Get("/private", "X-API-Key", key), 429)
+	node.Get("/private", "X-API-Key", key).CheckStatus(t, "the first request of a key", 200)
+	node.Get("/private", "X-API-Key", other).CheckStatus(t, "the first request of another key", 200)
+	node.Get("/private", "X-API-Key", key).CheckStatus(t, "the second request of a key", 429)
 	for _, secret := range []string{key, other, key} {
 		node.Get("/bearer", "Authorization", "Bearer "+secret)
 	}
@@ -401,7 +401,7 @@ routes:
 	added := expectAdmin(t, node, "POST /keys", `{"name": "shop", "expires_at": "2100-01-01T00:00:00Z"}`, 201)
 	expectContains(t, "the new key", added, `"durable": true`)
 	first := secretIn(t, added)
-	expectStatus(t, "the default plan", getWith(first), 200)
+	getWith(first).CheckStatus(t, "the default plan", 200)
 
 	// A patch is validated, and changes only the fields that it names.
 	mistyped := expectAdmin(t, node, "PATCH /keys/shop", `{"claims": {"plan": "por"}}`, 400)
@@ -415,16 +415,16 @@ routes:
 	rotated := expectAdmin(t, node, "POST /keys/shop/rotate", `{"overlap_s": 3600}`, 200)
 	expectContains(t, "the rotated key", rotated, `"name": "shop"`)
 	second := secretIn(t, rotated)
-	expectStatus(t, "the old secret during the overlap", getWith(first), 200)
-	expectStatus(t, "the new secret", getWith(second), 200)
-	expectStatus(t, "the fourth request of the name", getWith(second), 429)
+	getWith(first).CheckStatus(t, "the old secret during the overlap", 200)
+	getWith(second).CheckStatus(t, "the new secret", 200)
+	getWith(second).CheckStatus(t, "the fourth request of the name", 429)
 
 	// A rotation without an overlap ends both earlier secrets for good.
 	third := rotateKey(t, node, "shop", `{"overlap_s": 0}`)
 	node.Stop()
 	node = startNode(t, config)
-	expectStatus(t, "the first secret after a restart", getWith(first), 401)
-	expectStatus(t, "the second secret after a restart", getWith(second), 401)
+	getWith(first).CheckStatus(t, "the first secret after a restart", 401)
+	getWith(second).CheckStatus(t, "the second secret after a restart", 401)
 	if got := getWith(third).Status; got == 401 { // a 429 is fine, because the quota is used up
 		t.Error("the current secret is refused after a restart")
 	}
@@ -467,10 +467,10 @@ routes:
 	}
 
 	overrideAndRestart("open")
-	expectStatus(t, "with an open breaker", node.Get("/"), 503)
+	node.Get("/").CheckStatus(t, "with an open breaker", 503)
 
 	overrideAndRestart("auto")
-	expectStatus(t, "after the end of the override", node.Get("/"), 200)
+	node.Get("/").CheckStatus(t, "after the end of the override", 200)
 }
 
 func TestDeletionFindsAKeyThatOnlyRedisHas(t *testing.T) {

@@ -39,8 +39,8 @@ routes:
 `)
 	node := harness.StartFile(t, configFile)
 
-	expectStatus(t, "the key in the file", node.Get("/private", "X-API-Key", first), 200)
-	expectStatus(t, "another key", node.Get("/private", "X-API-Key", second), 401)
+	node.Get("/private", "X-API-Key", first).CheckStatus(t, "the key in the file", 200)
+	node.Get("/private", "X-API-Key", second).CheckStatus(t, "another key", 401)
 
 	// The second key is added.
 	writeFile(t, keysFile, firstLine+secondLine)
@@ -53,5 +53,5 @@ routes:
 		t.Fatal(err)
 	}
 	waitForKeyStatus(t, first, 401, node)
-	expectStatus(t, "the key that is still in the file", node.Get("/private", "X-API-Key", second), 200)
+	node.Get("/private", "X-API-Key", second).CheckStatus(t, "the key that is still in the file", 200)
 }

@@ -50,7 +50,7 @@ func TestNodeWithWrongClusterKeyStaysUnready(t *testing.T) {
 	testutil.Eventually(t, "the log names the way out", func() bool {
 		return strings.Contains(node.Log.String(), "delete "+record+" in Redis")
 	})
-	expectStatus(t, "readiness with a wrong key", node.Get("/ready"), 503)
+	node.Get("/ready").CheckStatus(t, "readiness with a wrong key", 503)
 
 	// The operator follows the advice in the log. The node then starts afresh, without the revocation.
 	node.Stop()
@@ -89,7 +89,7 @@ func TestNodeThatMissedARotationCallsNothingDurable(t *testing.T) {
 
 	// The first node keeps serving, but responds "202 not durable" and reports why.
 	expectAdmin(t, missed, "POST /auth/revocations", `{"user": "bob"}`, 202)
-	expectStatus(t, "readiness", missed.Get("/ready"), 200)
+	missed.Get("/ready").CheckStatus(t, "readiness", 200)
 
 	var view struct{ Problems []struct{ Text string } }
 	missed.AdminRequest("GET", "/cluster", "").JSON(t, &view)

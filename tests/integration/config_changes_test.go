@@ -76,13 +76,13 @@ func TestChangeThreeMachines(t *testing.T) {
 
 	deploy(public, `may open access: GET /a loses auth_required .*\n1 change\n`)
 	for _, node := range nodes {
-		expectStatus(t, "a request without a token to "+node.Addr, node.Get("/a"), 200)
+		node.Get("/a").CheckStatus(t, "a request without a token to "+node.Addr, 200)
 	}
 	testutil.Eventually(t, "all nodes agree", func() bool { return prints(status, `^ok: 3 nodes`) })
 
 	deploy(invalid, `unknown key`)
 	for _, node := range nodes {
-		expectStatus(t, "after the rejection, a request to "+node.Addr, node.Get("/a"), 200)
+		node.Get("/a").CheckStatus(t, "after the rejection, a request to "+node.Addr, 200)
 	}
 	testutil.Eventually(t, "the first node is named", func() bool {
 		return prints(status, `reload has failed on node `+nodes[0].Cluster().Self)

@@ -402,18 +402,18 @@ func TestEveryUserInTheLogCanBeBlockedAndRevoked(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			config := limitConfig(harness.StartRedis(t).Addr, "{name: calls, key_by: ip, rps: 1000}")
 			node := startNodeWithRedis(t, config)
-			expectStatus(t, "at first", getAs(t, node, test.user, "pro"), 200)
+			getAs(t, node, test.user, "pro").CheckStatus(t, "at first", 200)
 
 			nodetest.WaitForLog(t, node, `"route":"/a"`)
 			loggedUser := regexp.MustCompile(`"user":"[^"]+"`).FindString(node.Log.String()) // a whole JSON field
 
 			administer(t, node, "POST /blocks", `{`+loggedUser+`, "for_s": 3600}`)
 			getAs(t, node, test.user, "pro").CheckProblem(t, 403, "blocked")
-			expectStatus(t, "a similar name", getAs(t, node, test.user+"2", "pro"), 200)
+			getAs(t, node, test.user+"2", "pro").CheckStatus(t, "a similar name", 200)
 
 			administer(t, node, "DELETE /blocks", `{`+loggedUser+`}`)
 			administer(t, node, "POST /auth/revocations", `{`+loggedUser+`}`)
-			expectStatus(t, "after the revocation", getAs(t, node, test.user, "pro"), 401)
+			getAs(t, node, test.user, "pro").CheckStatus(t, "after the revocation", 401)
 		})
 	}
 }
@@ -481,7 +481,7 @@ routes:
 
 	expect := func(want int, path string, headers ...string) {
 		t.Helper()
-		expectStatus(t, fmt.Sprintf("%s %.20q", path, headers), node.Get(path, headers...), want)
+		node.Get(path, headers...).CheckStatus(t, fmt.Sprintf("%s %.20q", path, headers), want)
 	}
 
 	for user, want := range map[string]int{"ann": 403, "bob": 200} {

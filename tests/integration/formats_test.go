@@ -134,7 +134,7 @@ func expectChanges(t *testing.T, node *harness.Node, secrets map[string]string) 
 		"overlapping": 200,
 		"current":     200,
 	} {
-		expectStatus(t, "the "+name+" secret", node.Get("/private", "X-API-Key", secrets[name]), want)
+		node.Get("/private", "X-API-Key", secrets[name]).CheckStatus(t, "the "+name+" secret", want)
 	}
 	keys := node.AdminRequest("GET", "/keys", "").Body
 	expectContains(t, "the patched key", keys, `"scope": "read"`, `"plan": "gold"`)
@@ -156,7 +156,7 @@ func expectChanges(t *testing.T, node *harness.Node, secrets map[string]string) 
 			"exp": recordedAt.Add(3 * time.Hour).Unix(),
 		})
 		resp := node.Get("/private", "Authorization", header)
-		expectStatus(t, "the token "+token.jti+" of "+token.user, resp, token.want)
+		resp.CheckStatus(t, "the token "+token.jti+" of "+token.user, token.want)
 	}
 
 	expectContains(t, "the blocks", node.AdminRequest("GET", "/blocks", "").Body, "203.0.113.0/24")

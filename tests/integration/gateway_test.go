@@ -13,14 +13,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// These are patterns for [checkHeaders].
+// These are patterns for [checkHeaderPatterns].
 const (
 	anHour = `^3\d{3}$` // in seconds; a slow machine may need some of them
 	absent = `^$`
 )
 
-// checkHeaders matches headers with regular expressions.
-func checkHeaders(t *testing.T, resp harness.Response, want map[string]string) {
+// checkHeaderPatterns matches headers with regular expressions.
+func checkHeaderPatterns(t *testing.T, resp harness.Response, want map[string]string) {
 	t.Helper()
 	for name, pattern := range want {
 		if got := resp.Header.Get(name); !regexp.MustCompile(pattern).MatchString(got) {
@@ -105,8 +105,8 @@ func TestUserRateLimitTellsClientsWhatIsLeft(t *testing.T) {
 	get()
 	denied := get() // the burst is 3
 
-	expectStatus(t, "the first request", first, 200)
-	checkHeaders(t, first, map[string]string{
+	first.CheckStatus(t, "the first request", 200)
+	checkHeaderPatterns(t, first, map[string]string{
 		"X-Ratelimit-Limit":     "^3$",
 		"X-Ratelimit-Remaining": "^2$",
 		"X-Ratelimit-Reset":     anHour,
@@ -116,7 +116,7 @@ func TestUserRateLimitTellsClientsWhatIsLeft(t *testing.T) {
 	})
 
 	denied.CheckProblem(t, 429, "rate-limited")
-	checkHeaders(t, denied, map[string]string{
+	checkHeaderPatterns(t, denied, map[string]string{
 		"Retry-After":           anHour,
 		"X-Ratelimit-Limit":     "^3$",
 		"X-Ratelimit-Remaining": "^0$",
@@ -139,7 +139,7 @@ func TestGlobalRateLimitRevealsOnlyRetryAfter(t *testing.T) {
 	})
 
 	denied.CheckProblem(t, 429, "rate-limited")
-	checkHeaders(t, denied, map[string]string{
+	checkHeaderPatterns(t, denied, map[string]string{
 		"Retry-After":           anHour,
 		"X-Ratelimit-Limit":     absent,
 		"X-Ratelimit-Remaining": absent,
@@ -178,11 +178,13 @@ func TestMissingAndInvalidTokensGetAChallenge(t *testing.T) {
 
 	resp := node.Get("/users/7")
 	resp.CheckProblem(t, 401, "token-missing")
-	checkHeaders(t, resp, map[string]string{"Www-Authenticate": `^Bearer realm="api-gateway"$`})
+	checkHeaderPatterns(t, resp, map[string]string{"Www-Authenticate": `^Bearer realm="api-gateway"$`})
 
 	resp = node.Get("/users/7", "Authorization", "Bearer invalid")
 	resp.CheckProblem(t, 401, "token-invalid")
-	checkHeaders(t, resp, map[string]string{"Www-Authenticate": `^Bearer realm="api-gateway", error="invalid_token"$`})
+	checkHeaderPatterns(t, resp, map[string]string{
+		"Www-Authenticate": `^Bearer realm="api-gateway", error="invalid_token"$`,
+	})
 
 	if got := upstream.Count(); got != 0 {
 		t.Errorf("the upstream received %d of these requests, want none", got)

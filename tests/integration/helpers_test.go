@@ -145,14 +145,6 @@ func expectContains(t *testing.T, what, text string, parts ...string) {
 	}
 }
 
-// expectStatus checks the status of a response. what names the request in the failure.
-func expectStatus(t *testing.T, what string, resp harness.Response, want int) {
-	t.Helper()
-	if resp.Status != want {
-		t.Errorf("%s: got %d %s, want %d", what, resp.Status, resp.Body, want)
-	}
-}
-
 // waitForDivisor waits until the limiters know all nodes. They count them every 100 ms, and a node that loses Redis
 // before that assumes that it is alone.
 func waitForDivisor(t *testing.T, nodes []*harness.Node) {

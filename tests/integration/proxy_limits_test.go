@@ -52,7 +52,7 @@ func TestHAProxyLimitsUnfinishedRequestsPerClient(t *testing.T) {
 		t.Errorf("the attacker's third request got status %d, want 429", resp.StatusCode)
 	}
 
-	expectStatus(t, "another client", harness.Request(t, "GET", "http://"+addr, ""), http.StatusOK)
+	harness.Request(t, "GET", "http://"+addr, "").CheckStatus(t, "another client", http.StatusOK)
 }
 
 // startHAProxyWithLimitOfTwo runs deploy/machines/haproxy.cfg in front of one gateway, without TLS and with a limit of

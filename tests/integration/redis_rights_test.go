@@ -88,7 +88,7 @@ routes:
 	redis.Client.ScriptFlush(t.Context()) // as after a restart of Redis
 	second.Get("/a")
 	expectAdmin(t, second, "GET /limits/"+url.PathEscape("/a|ip/quota-month")+"/usage", "", 200)
-	expectStatus(t, "/b", second.Get("/b"), 200)
+	second.Get("/b").CheckStatus(t, "/b", 200)
 
 	// A request leaves the queue of a rate limit. The other nodes get a message about that.
 	first.Get("/queue")

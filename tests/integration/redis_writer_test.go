@@ -116,7 +116,7 @@ routes:
     respond: {status: 200}
     rate_limit: {name: monthly, key_by: global, quota: 5, per: month}
 `))
-	expectStatus(t, "at first", node.Get("/a"), 200)
+	node.Get("/a").CheckStatus(t, "at first", 200)
 
 	var keys []string
 	testutil.Eventually(t, "the count is in Redis", func() bool {
@@ -126,13 +126,13 @@ routes:
 	countKey := keys[0]
 
 	server.Client.Set(t.Context(), countKey, "1.0e300", 0)
-	expectStatus(t, "with garbage as the count", node.Get("/a"), 200)
+	node.Get("/a").CheckStatus(t, "with garbage as the count", 200)
 
 	server.Client.Set(t.Context(), countKey, "100000000000 0", 0) // tokens taken and refunded
-	expectStatus(t, "with the highest possible usage", node.Get("/a"), 429)
+	node.Get("/a").CheckStatus(t, "with the highest possible usage", 429)
 
 	expectAdmin(t, node, "POST /limits/monthly", `{"return": 100000000000}`, 200)
-	expectStatus(t, "after the refund", node.Get("/a"), 200)
+	node.Get("/a").CheckStatus(t, "after the refund", 200)
 }
 
 // A shared value that somebody else has written reads as missing, and can be overwritten.

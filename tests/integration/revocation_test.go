@@ -127,8 +127,8 @@ routes:
 		node.Get("/private", "X-API-Key", key).CheckProblem(t, 503, "keys-unavailable")
 	}
 	waitForStolenTokenStatus(t, 503, node)
-	expectStatus(t, "a key of the file", node.Get("/private", "X-API-Key", "of-the-file"), 200)
-	expectStatus(t, "an open route", node.Get("/open"), 200)
+	node.Get("/private", "X-API-Key", "of-the-file").CheckStatus(t, "a key of the file", 200)
+	node.Get("/open").CheckStatus(t, "an open route", 200)
 
 	// An operator cannot list the keys, but can delete one.
 	expectContains(t, "the list", expectAdmin(t, node, "GET /keys", "", 503), "not loaded")
@@ -137,12 +137,12 @@ routes:
 	// After 30 s, the node becomes ready all the same, so that it can serve its open routes.
 	clock.Set(time.Now().Add(-time.Hour)) // however slow this machine is
 	atFirst := node.Get("/ready")
-	expectStatus(t, "readiness at first", atFirst, 503)
+	atFirst.CheckStatus(t, "readiness at first", 503)
 	expectContains(t, "readiness at first", atFirst.Body, "starting")
 
 	clock.Set(time.Now().Add(30 * time.Second))
 	later := node.Get("/ready")
-	expectStatus(t, "readiness after 30 s", later, 200)
+	later.CheckStatus(t, "readiness after 30 s", 200)
 	expectContains(t, "readiness after 30 s", later.Body, "degraded")
 
 	// A node that is configured to fail open accepts the revoked token.
@@ -153,7 +153,7 @@ routes:
 	relay.Open()
 	waitForStolenTokenStatus(t, 401, node)
 	waitForKeyStatus(t, key, 200, node)
-	expectStatus(t, "the deleted key", node.Get("/private", "X-API-Key", leaked), 401)
+	node.Get("/private", "X-API-Key", leaked).CheckStatus(t, "the deleted key", 401)
 	expectContains(t, "the deletion again", expectAdmin(t, node, "DELETE /keys/leaked", "", 200), `"durable": true`)
 }
 

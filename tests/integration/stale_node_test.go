@@ -114,7 +114,7 @@ func TestKeyChangeThroughNodeThatSharesOnlyRedis(t *testing.T) {
 			// A new node loads what both have stored.
 			witness := startNode(t, config)
 			expectAdmin(t, witness, "GET /keys", "", 200)
-			expectStatus(t, "the key", witness.Get("/private", "X-API-Key", secret), test.wantKeyStatus)
+			witness.Get("/private", "X-API-Key", secret).CheckStatus(t, "the key", test.wantKeyStatus)
 		})
 	}
 }

@@ -36,7 +36,7 @@ routes:
 		sendRequests(t, old, 6, "ann", "pro")
 		sendRequests(t, old, 5, "bob", "vip")
 		sendRequests(t, old, 4, "downgraded", "pro")
-		expectStatus(t, "after the downgrade", getAs(t, old, "downgraded", "default"), 429)
+		getAs(t, old, "downgraded", "default").CheckStatus(t, "after the downgrade", 429)
 		sendRequests(t, old, 3, "earlier", "pro")
 		sendRequests(t, old, 2, "unlisted", "=trial")
 		old.Get("/a", "Authorization", nodetest.TokenWith(t, map[string]any{"sub": "own", "quota": 77}))

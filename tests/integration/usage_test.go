@@ -225,7 +225,7 @@ func TestUnlimitedQuotaOnlyCounts(t *testing.T) {
 
 	relay.Close()
 	harness.WaitForLocalLimits(t, node)
-	expectStatus(t, "the last of 10 requests without Redis", sendRequests(t, node, 10, "bob", "pro"), 200)
+	sendRequests(t, node, 10, "bob", "pro").CheckStatus(t, "the last of 10 requests without Redis", 200)
 	expectAdmin(t, node, "GET /limits/calls/usage", "", 503)
 
 	relay.Open()
@@ -233,7 +233,7 @@ func TestUnlimitedQuotaOnlyCounts(t *testing.T) {
 	expectUsage(t, node, "bob 17, ann 3")
 
 	// After a downgrade, the usage so far counts.
-	expectStatus(t, "after a downgrade", getAs(t, node, "bob", "default"), 429)
+	getAs(t, node, "bob", "default").CheckStatus(t, "after a downgrade", 429)
 }
 
 // A shadow quota serves and bills the requests above it, and reports how many it would have rejected.

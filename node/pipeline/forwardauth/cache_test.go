@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // A stale answer is used while another request revalidates it, but only until that request times out.
@@ -61,14 +62,6 @@ func fill(c *cache, count, headerBytes int) {
 	}
 }
 
-// liveHeap returns the bytes in use after a garbage collection.
-func liveHeap() int {
-	var stats runtime.MemStats
-	runtime.GC()
-	runtime.ReadMemStats(&stats)
-	return int(stats.HeapAlloc)
-}
-
 // All services of a node share one store. Their 32,000 answers exceed it with small headers and with the largest ones.
 // The test is not parallel, because it measures the heap of the whole process.
 func TestStoreIsBounded(t *testing.T) {
@@ -79,14 +72,14 @@ func TestStoreIsBounded(t *testing.T) {
 	)
 
 	for _, headerBytes := range []int{10, 3900} {
-		before := liveHeap()
+		before := testutil.LiveHeap()
 		store := NewStore(maxBytes)
 
 		for range services {
 			fill(newCache(config.ForwardAuth{TTLS: 60}, store), answersPerService, headerBytes)
 		}
 
-		if got := liveHeap() - before; got > maxBytes*11/10 || got < maxBytes/2 {
+		if got := testutil.LiveHeap() - before; got > maxBytes*11/10 || got < maxBytes/2 {
 			t.Errorf("with headers of %d bytes, the store has %d bytes, want about %d", headerBytes, got, maxBytes)
 		}
 		runtime.KeepAlive(store)

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -13,15 +12,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
-
-// liveHeap returns the bytes in use after a garbage collection.
-func liveHeap() int {
-	var stats runtime.MemStats
-	runtime.GC()
-	runtime.GC() // the second collection empties the pools
-	runtime.ReadMemStats(&stats)
-	return int(stats.HeapAlloc)
-}
 
 // Anybody can ask for the document of each open route. All documents together get an eighth of max_buffered_bytes,
 // which is 2 MiB here. The test is not parallel, because it measures the heap of the whole process.
@@ -40,7 +30,7 @@ func TestDocumentsOfManyRoutesShareOneBound(t *testing.T) {
 	}
 	frozen := testutil.NewClock(time.Now()) // so that no document expires
 	node := harness.StartWithClock(t, configFile(routes, "max_buffered_bytes: 16777216"), frozen.Now, upstream)
-	before := liveHeap()
+	before := testutil.LiveHeap()
 
 	for i := range routeCount {
 		if got := node.Get(fmt.Sprint("/openapi.json?api=api", i)).Status; got != http.StatusOK {
@@ -49,7 +39,7 @@ func TestDocumentsOfManyRoutesShareOneBound(t *testing.T) {
 	}
 
 	want := 6 << 20 // the 2 MiB, and room for whatever else the requests leave behind
-	if got := liveHeap() - before; got > want {
+	if got := testutil.LiveHeap() - before; got > want {
 		t.Errorf("40 documents of 500 kB hold %d bytes, want at most %d", got, want)
 	}
 

@@ -121,7 +121,7 @@ func OpenConns(t *testing.T, n *harness.Node) float64 {
 }
 
 // LimitOf returns what a caller has used of a limit, according to the admin port.
-func LimitOf(n *harness.Node, t *testing.T, limit, key string) (state struct{ Used, Remaining, Capacity int }) {
+func LimitOf(t *testing.T, n *harness.Node, limit, key string) (state struct{ Used, Remaining, Capacity int }) {
 	t.Helper()
 	n.For(t).AdminRequest("GET", "/limits/"+limit+"?key="+key, "").JSON(t, &state)
 	return state

@@ -32,6 +32,18 @@ func Received(tb testing.TB, resp harness.Response) echoserver.Answer {
 	return request
 }
 
+// CheckHeaders checks the headers that want names. Several values of a header are joined by "|", and "" means that the
+// header must be missing. what names the message in a failure.
+func CheckHeaders(tb testing.TB, what string, headers http.Header, want map[string]string) {
+	tb.Helper()
+	for name, wantValue := range want {
+		values := headers.Values(name)
+		if strings.Join(values, "|") != wantValue || (wantValue == "" && len(values) > 0) {
+			tb.Errorf("%s: got %s: %q, want %q", what, name, values, wantValue)
+		}
+	}
+}
+
 // Dial opens a connection to the data port and sends text.
 func Dial(tb testing.TB, n *harness.Node, text string) (net.Conn, *bufio.Reader) {
 	tb.Helper()

@@ -42,7 +42,7 @@ func TestCredentials(t *testing.T) {
 
 			received := receivedHeaders(t, node.For(t).Get(path, headers...))
 
-			checkHeaders(t, fmt.Sprintf("%.40q", headers), received, map[string]string{"X-User-ID": wantUser})
+			nodetest.CheckHeaders(t, fmt.Sprintf("%.40q", headers), received, map[string]string{"X-User-ID": wantUser})
 			if upstream.Count() == before {
 				t.Errorf("%.40q: the request has not reached the upstream", headers)
 			}
@@ -56,7 +56,7 @@ func TestCredentials(t *testing.T) {
 
 			resp := node.For(t).Get(path, headers...)
 
-			checkStatus(t, fmt.Sprintf("%.40q", headers), resp, wantStatus)
+			resp.CheckStatus(t, fmt.Sprintf("%.40q", headers), wantStatus)
 			if upstream.Count() != before {
 				t.Errorf("%.40q: the request has reached the upstream", headers)
 			}
@@ -137,7 +137,7 @@ func TestCredentialsAreNotForwarded(t *testing.T) {
 			t.Helper()
 			received := receivedHeaders(t, node.For(t).Get(path, headers...))
 
-			checkHeaders(t, fmt.Sprintf("sent %.40q", headers), received, map[string]string{
+			nodetest.CheckHeaders(t, fmt.Sprintf("sent %.40q", headers), received, map[string]string{
 				"Authorization": want.authorization,
 				"Cookie":        want.cookie,
 				"X-API-Key":     "",
@@ -295,7 +295,9 @@ func TestOnlyAVerifiedJWTCookieIsForwarded(t *testing.T) {
 	f := func(path, wantCookies string, headers ...string) {
 		t.Helper()
 		received := receivedHeaders(t, node.Get(path, headers...))
-		checkHeaders(t, fmt.Sprintf("%s %.40q", path, headers), received, map[string]string{"Cookie": wantCookies})
+		nodetest.CheckHeaders(t, fmt.Sprintf("%s %.40q", path, headers), received, map[string]string{
+			"Cookie": wantCookies,
+		})
 	}
 
 	// The cookie stays if the gateway has verified its token.

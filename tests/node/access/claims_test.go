@@ -43,7 +43,7 @@ routes:
 	}
 
 	received := receivedHeaders(t, node.Get("/admin", "Authorization", token("a", "user", "admin")))
-	checkHeaders(t, "a token", received, map[string]string{
+	nodetest.CheckHeaders(t, "a token", received, map[string]string{
 		"X-User-ID": "kc:7",
 		"X-Roles":   "user,admin",
 		"X-Tier":    "gold",
@@ -52,7 +52,7 @@ routes:
 
 	// The claims of an API key cannot replace its user.
 	received = receivedHeaders(t, node.Get("/admin", "Authorization", "Bearer "+keyOfAnn))
-	checkHeaders(t, "an API key", received, map[string]string{
+	nodetest.CheckHeaders(t, "an API key", received, map[string]string{
 		"X-User-ID": "key:ann",
 		"X-Roles":   "admin",
 		"X-Tier":    "",
@@ -63,8 +63,8 @@ routes:
 	node.Get("/admin", "Authorization", token("a", "user")).CheckProblem(t, 403, "forbidden")
 
 	// Each organization has the two requests of org.daily.
-	checkStatus(t, "first of org a", node.Get("/limited", "Authorization", token("a")), 200)
-	checkStatus(t, "second of org a", node.Get("/limited", "Authorization", token("a")), 200)
-	checkStatus(t, "third of org a", node.Get("/limited", "Authorization", token("a")), 429)
-	checkStatus(t, "first of org b", node.Get("/limited", "Authorization", token("b")), 200)
+	node.Get("/limited", "Authorization", token("a")).CheckStatus(t, "first of org a", 200)
+	node.Get("/limited", "Authorization", token("a")).CheckStatus(t, "second of org a", 200)
+	node.Get("/limited", "Authorization", token("a")).CheckStatus(t, "third of org a", 429)
+	node.Get("/limited", "Authorization", token("b")).CheckStatus(t, "first of org b", 200)
 }

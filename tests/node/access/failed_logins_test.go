@@ -88,7 +88,7 @@ func TestFailedLoginsCountAfterOtherFailures(t *testing.T) {
 	// /login still allows five failures, and no more.
 	for i, want := range []int{401, 401, 401, 401, 401, 429, 429, 429, 429, 429} {
 		useUpGeneralLimit()
-		checkStatus(t, fmt.Sprint("attempt ", i+1), node.Get("/login", "Authorization", wrongPassword), want)
+		node.Get("/login", "Authorization", wrongPassword).CheckStatus(t, fmt.Sprint("attempt ", i+1), want)
 	}
 
 	node.Get("/login", "Authorization", rightPassword).CheckProblem(t, 429, "rate-limited")
@@ -164,7 +164,7 @@ routes:
 
 			resp := harness.Request(t, "POST", node.URL(test.path), "", headers...)
 
-			checkStatus(t, test.path, resp, 200)
+			resp.CheckStatus(t, test.path, 200)
 			if got := resp.Header.Get("X-Got"); got != test.wantTimeout {
 				t.Errorf("sent %q: the upstream got %q, want %q", test.timeouts, got, test.wantTimeout)
 			}
@@ -277,7 +277,7 @@ routes:
 			test.attempt(t, node)
 			line := nodetest.WaitForLog(t, node, `"path":"/login"`)
 
-			if got := nodetest.LimitOf(node, t, "login", "127.0.0.1").Used; got != test.wantFailures {
+			if got := nodetest.LimitOf(t, node, "login", "127.0.0.1").Used; got != test.wantFailures {
 				t.Errorf("%d failures are counted, want %d: %s", got, test.wantFailures, line)
 			}
 		})
@@ -357,10 +357,10 @@ routes:
 
 	for range 5 {
 		resp := harness.Request(t, "POST", node.URL("/login"), "password=wrong", "Sec-Fetch-Site", "cross-site")
-		checkStatus(t, "a login from another site", resp, 403)
+		resp.CheckStatus(t, "a login from another site", 403)
 	}
 
-	checkStatus(t, "the user's own login", harness.Request(t, "POST", node.URL("/login"), "password=right"), 200)
+	harness.Request(t, "POST", node.URL("/login"), "password=right").CheckStatus(t, "the user's own login", 200)
 	if got := upstream.Count(); got != 1 {
 		t.Errorf("the upstream got %d requests, want 1", got)
 	}
@@ -382,8 +382,8 @@ routes:
 `)
 			upstream.Handle(respondWith(http.StatusUnauthorized))
 
-			checkStatus(t, "first attempt", harness.RequestRaw(t, node.Addr, request), 401)
-			checkStatus(t, "second attempt", harness.RequestRaw(t, node.Addr, request), 429)
+			harness.RequestRaw(t, node.Addr, request).CheckStatus(t, "first attempt", 401)
+			harness.RequestRaw(t, node.Addr, request).CheckStatus(t, "second attempt", 429)
 		})
 	}
 
@@ -408,7 +408,7 @@ routes:
 		t.Helper()
 		requestID := fmt.Sprintf("attempt-%d.", number)
 		resp := harness.Request(t, "POST", node.URL("/login"), "wrong", "X-Request-Id", requestID)
-		checkStatus(t, requestID, resp, wantStatus)
+		resp.CheckStatus(t, requestID, wantStatus)
 		nodetest.WaitForLog(t, node, requestID) // the request has ended
 	}
 
@@ -457,10 +457,10 @@ routes:
 			failUntilLockedOut := func(when string) {
 				t.Helper()
 				for range attempts {
-					checkStatus(t, "an allowed attempt "+when, node.Get("/login", "Authorization", token), 403)
+					node.Get("/login", "Authorization", token).CheckStatus(t, "an allowed attempt "+when, 403)
 				}
-				checkStatus(t, "one more attempt "+when, node.Get("/login", "Authorization", token), 429)
-				if got := nodetest.LimitOf(node, t, "login", user).Remaining; got != 0 {
+				node.Get("/login", "Authorization", token).CheckStatus(t, "one more attempt "+when, 429)
+				if got := nodetest.LimitOf(t, node, "login", user).Remaining; got != 0 {
 					t.Errorf("%s: the admin port shows %d remaining attempts, want 0", when, got)
 				}
 			}
@@ -501,7 +501,7 @@ routes:
 				"2001:db8:0:2::7":      isLimited, // another network
 			} {
 				node.For(t).AdminRequest("POST", "/limits/"+limit+"?key="+key, `{"return": 1}`)
-				checkStatus(t, "after a refund for "+key, get(), want)
+				get().CheckStatus(t, "after a refund for "+key, want)
 			}
 		})
 	}

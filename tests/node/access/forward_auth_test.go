@@ -63,8 +63,8 @@ routes:
 	t.Run("a visitor gets the redirect and the cookies of the service", func(t *testing.T) {
 		resp := node.For(t).Get("/private/1?x=y", "Cookie", "other=1")
 
-		checkStatus(t, "without a session", resp, http.StatusFound)
-		checkHeaders(t, "the response", resp.Header, map[string]string{
+		resp.CheckStatus(t, "without a session", http.StatusFound)
+		nodetest.CheckHeaders(t, "the response", resp.Header, map[string]string{
 			"Location":   "https://login.example/?rd=%2F",
 			"Set-Cookie": "csrf=1; Path=/|seen=2",
 		})
@@ -74,7 +74,7 @@ routes:
 		resp := node.For(t).Get("/private/1?x=y", "Cookie", "session=alice",
 			"X-User", "mallory", "X-Missing", "mallory", "X_User", "mallory")
 
-		checkHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{
+		nodetest.CheckHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{
 			"X-User":     "alice",
 			"X-Missing":  "",
 			"X_User":     "",
@@ -99,7 +99,7 @@ routes:
 	t.Run("a client cannot name the user on a route without forward_auth", func(t *testing.T) {
 		resp := node.For(t).Get("/open/1", "X-User", "mallory")
 
-		checkHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{"X-User": ""})
+		nodetest.CheckHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{"X-User": ""})
 	})
 }
 
@@ -159,7 +159,7 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}", auth_optional: true}]
 		t.Helper()
 		resp := node.Get("/private/1", slices.Concat(forged, credentials)...)
 
-		checkHeaders(t, name, receivedHeaders(t, resp), map[string]string{
+		nodetest.CheckHeaders(t, name, receivedHeaders(t, resp), map[string]string{
 			"X-Seen-By-Service": wantUser,
 			"X-User-ID":         wantUser,
 			"X-Login":           "",
@@ -219,7 +219,7 @@ forward_auth: {url: "`+url+`", timeout_ms: 60000, ttl_s: 60}
 routes: [{path: "/private/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 10, per: day}}]
 `)
 	resp := node.Get("/private/1", "Authorization", nodetest.BasicAuth("a", "secret"))
-	checkStatus(t, "the right password", resp, 200)
+	resp.CheckStatus(t, "the right password", 200)
 
 	statuses := map[int]int{}
 	for range 20 {
@@ -309,7 +309,7 @@ routes: [{path: "/private/*", respond: {status: 200}}]
 `}.YAML(), clock.Now)
 
 	for range 3 {
-		checkStatus(t, "with a fresh answer", node.Get("/private/1"), 200)
+		node.Get("/private/1").CheckStatus(t, "with a fresh answer", 200)
 		if got := calls.Load(); got != 1 {
 			t.Fatalf("the service got %d calls while the answer is fresh, want 1", got)
 		}
@@ -321,7 +321,7 @@ routes: [{path: "/private/*", respond: {status: 200}}]
 	var served atomic.Int32
 	for range clients {
 		requests.Go(func() {
-			checkStatus(t, "with an expired answer", node.Get("/private/1"), 200)
+			node.Get("/private/1").CheckStatus(t, "with an expired answer", 200)
 			if served.Add(1) == clients-1 {
 				close(othersAreServed)
 			}
@@ -348,15 +348,15 @@ func TestForwardAuthUsesStaleAnswers(t *testing.T) {
 forward_auth: {url: "` + service + `", timeout_ms: 60000, ttl_s: 1, stale_if_error_s: 600}
 routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 `}.YAML(), clock.Now)
-	checkStatus(t, "while the service is up", node.Get("/private/1"), 200)
+	node.Get("/private/1").CheckStatus(t, "while the service is up", 200)
 
 	isDown.Store(true)
 	clock.Advance(5 * time.Minute)
-	checkStatus(t, "an answer of 5 minutes ago", node.Get("/private/1"), 200)
-	checkStatus(t, "a path without an answer", node.Get("/private/2"), 503)
+	node.Get("/private/1").CheckStatus(t, "an answer of 5 minutes ago", 200)
+	node.Get("/private/2").CheckStatus(t, "a path without an answer", 503)
 
 	clock.Advance(6 * time.Minute)
-	checkStatus(t, "an answer of 11 minutes ago", node.Get("/private/1"), 503)
+	node.Get("/private/1").CheckStatus(t, "an answer of 11 minutes ago", 503)
 }
 
 // Services such as Authelia have rules for each host, which they read from X-Forwarded-Host. So this header must name
@@ -379,12 +379,16 @@ routes:
 	}
 
 	resp := get("Host: admin.example\r\nX-Forwarded-Host: public.example")
-	checkStatus(t, "the admin host in disguise", resp, http.StatusForbidden)
+	resp.CheckStatus(t, "the admin host in disguise", http.StatusForbidden)
 
 	// The upstream gets the host that the service has allowed.
 	resp = get("Host: public.example\r\nX-Forwarded-Host: admin.example")
-	checkHeaders(t, "another host", receivedHeaders(t, resp), map[string]string{"X-Forwarded-Host": "public.example"})
+	nodetest.CheckHeaders(t, "another host", receivedHeaders(t, resp), map[string]string{
+		"X-Forwarded-Host": "public.example",
+	})
 
 	resp = get("Host: public.example\r\nX-Forwarded-Host: public.example:8443")
-	checkHeaders(t, "a port", receivedHeaders(t, resp), map[string]string{"X-Forwarded-Host": "public.example:8443"})
+	nodetest.CheckHeaders(t, "a port", receivedHeaders(t, resp), map[string]string{
+		"X-Forwarded-Host": "public.example:8443",
+	})
 }

@@ -52,8 +52,8 @@ routes:
 			t.Helper()
 			node.For(t).Get(path) // leaves a connection in the pool
 
-			checkStatus(t, "the login", node.For(t).Get(path, login...), 200)
-			checkStatus(t, "a stranger after the login", node.For(t).Get(path), 401)
+			node.For(t).Get(path, login...).CheckStatus(t, "the login", 200)
+			node.For(t).Get(path).CheckStatus(t, "a stranger after the login", 401)
 		})
 	}
 
@@ -87,8 +87,8 @@ routes:
 		t.Helper()
 		t.Run(testutil.CaseName(url), func(t *testing.T) {
 			t.Helper()
-			checkStatus(t, "alice", node.For(t).Get(url, header, credential), 200)
-			checkStatus(t, "a stranger", node.For(t).Get(url, header, "broken"), 500)
+			node.For(t).Get(url, header, credential).CheckStatus(t, "alice", 200)
+			node.For(t).Get(url, header, "broken").CheckStatus(t, "a stranger", 500)
 		})
 	}
 

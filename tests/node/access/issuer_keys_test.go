@@ -77,7 +77,7 @@ func TestRollingRestartWhileIdentityProviderIsDown(t *testing.T) {
 	ports := testutil.Ports(t, 4) // each node keeps contacting the one that it has replaced
 
 	running := startReadyNode(ports[0], "")
-	checkStatus(t, "the first node", running.Get("/users/1", "Authorization", bearer), 200)
+	running.Get("/users/1", "Authorization", bearer).CheckStatus(t, "the first node", 200)
 	provider.Stop()
 
 	for i, port := range ports[1:] {
@@ -85,7 +85,7 @@ func TestRollingRestartWhileIdentityProviderIsDown(t *testing.T) {
 		running.Stop()
 		running = next
 
-		checkStatus(t, fmt.Sprint("after restart ", i+1), running.Get("/users/1", "Authorization", bearer), 200)
+		running.Get("/users/1", "Authorization", bearer).CheckStatus(t, fmt.Sprint("after restart ", i+1), 200)
 	}
 }
 
@@ -101,7 +101,7 @@ func TestIdentityProviderIsDownForAllNodes(t *testing.T) {
 		t.Errorf("/ready has status %d and %s, want 503 and starting", resp.Status, resp.Body)
 	}
 	node.Get("/users/1", "Authorization", "Bearer "+provider.token(t)).CheckProblem(t, 503, "keys-unavailable")
-	checkStatus(t, "another issuer", node.Get("/users/1", "Authorization", "Bearer "+harness.Token(t, "alice")), 200)
+	node.Get("/users/1", "Authorization", "Bearer "+harness.Token(t, "alice")).CheckStatus(t, "another issuer", 200)
 }
 
 // All nodes stop, and one starts while the identity provider is down. It finds the keys in Redis.

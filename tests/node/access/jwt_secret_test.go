@@ -48,9 +48,9 @@ routes: [{path: /me, auth_required: true, respond: {body: ok}}]
 		t.Helper()
 		nodetest.Reload(t, node, configWith(secrets))
 
-		checkStatus(t, "the old token with "+secrets, node.Get("/me", "Authorization", oldToken), want.oldToken)
-		checkStatus(t, "the new token with "+secrets, node.Get("/me", "Authorization", newToken), want.newToken)
-		checkStatus(t, "a foreign token with "+secrets, node.Get("/me", "Authorization", foreignToken), 401)
+		node.Get("/me", "Authorization", oldToken).CheckStatus(t, "the old token with "+secrets, want.oldToken)
+		node.Get("/me", "Authorization", newToken).CheckStatus(t, "the new token with "+secrets, want.newToken)
+		node.Get("/me", "Authorization", foreignToken).CheckStatus(t, "a foreign token with "+secrets, 401)
 
 		shown := node.AdminRequest("GET", "/config", "").Body
 		if !strings.Contains(shown, `"***"`) || strings.Contains(shown, "thirty-two") { // a part of both secrets
@@ -75,10 +75,10 @@ routes: [{path: /me, auth_required: true, respond: {body: ok}}]
 	signedWithOnlyNew := runTokenCommand()
 
 	// The command "gateway token" signs with the first secret.
-	checkStatus(t, "signed with only the old secret", node.Get("/me", "Authorization", signedWithOnlyOld), 401)
-	checkStatus(t, "signed with the old secret first", node.Get("/me", "Authorization", signedWithOldFirst), 401)
-	checkStatus(t, "signed with the new secret first", node.Get("/me", "Authorization", signedWithNewFirst), 200)
-	checkStatus(t, "signed with only the new secret", node.Get("/me", "Authorization", signedWithOnlyNew), 200)
+	node.Get("/me", "Authorization", signedWithOnlyOld).CheckStatus(t, "signed with only the old secret", 401)
+	node.Get("/me", "Authorization", signedWithOldFirst).CheckStatus(t, "signed with the old secret first", 401)
+	node.Get("/me", "Authorization", signedWithNewFirst).CheckStatus(t, "signed with the new secret first", 200)
+	node.Get("/me", "Authorization", signedWithOnlyNew).CheckStatus(t, "signed with only the new secret", 200)
 }
 
 // With Docker Compose, both secrets come from .env.

@@ -48,7 +48,7 @@ func TestAPIKeyLocations(t *testing.T) {
 			t.Helper()
 			resp := node.For(t).Get(path, headers...)
 
-			checkHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{
+			nodetest.CheckHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{
 				"X-User-ID":     want.user,
 				"Authorization": want.authorization,
 			})
@@ -59,7 +59,7 @@ func TestAPIKeyLocations(t *testing.T) {
 	}
 	fails := func(wantStatus int, path string, headers ...string) {
 		t.Helper()
-		checkStatus(t, fmt.Sprint(path, headers), node.Get(path, headers...), wantStatus)
+		node.Get(path, headers...).CheckStatus(t, fmt.Sprint(path, headers), wantStatus)
 	}
 
 	passes(forwarded{user: "key:ann"}, "/keys", "apikey", keyOfAnn)
@@ -100,9 +100,9 @@ func TestAPIKeyLocations(t *testing.T) {
 	}
 
 	// A limit of one request can count by the key in the query, without showing it.
-	checkStatus(t, "ann's first request", node.Get("/limited?k="+keyOfAnn, "X-Client", keyOfAnn), 200)
-	checkStatus(t, "bob's first request", node.Get("/limited?k="+keyOfBob, "X-Client", keyOfAnn), 200)
-	checkStatus(t, "ann's second request", node.Get("/limited?k="+keyOfAnn, "X-Client", keyOfAnn), 429)
+	node.Get("/limited?k="+keyOfAnn, "X-Client", keyOfAnn).CheckStatus(t, "ann's first request", 200)
+	node.Get("/limited?k="+keyOfBob, "X-Client", keyOfAnn).CheckStatus(t, "bob's first request", 200)
+	node.Get("/limited?k="+keyOfAnn, "X-Client", keyOfAnn).CheckStatus(t, "ann's second request", 429)
 	nodetest.WaitForLog(t, node, "/limited", "limit_key")
 	if text := node.Log.String() + node.AdminRequest("GET", "/cluster", "").Body; strings.Contains(text, "key-of") {
 		t.Errorf("a key has leaked: %s", text)
@@ -143,7 +143,7 @@ func TestBasicIsOffByDefault(t *testing.T) {
 
 	resp := node.Get("/keys", "Authorization", nodetest.BasicAuth("ann", keyOfAnn))
 
-	checkStatus(t, "a key as the password", resp, 401)
+	resp.CheckStatus(t, "a key as the password", 401)
 	if challenges := resp.Header.Values("Www-Authenticate"); len(challenges) != 1 {
 		t.Errorf("got the challenges %q, want one, and no second one for Basic", challenges)
 	}
@@ -157,7 +157,7 @@ func TestForwardedAPIKeysReachTheUpstreamAndTheCacheKey(t *testing.T) {
 	if got, want := nodetest.Received(t, resp).URI, "/keys?k="+keyOfAnn; got != want {
 		t.Errorf("the upstream got %s, want %s", got, want)
 	}
-	checkHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{
+	nodetest.CheckHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{
 		"apikey":        keyOfAnn,
 		"Authorization": "Bearer " + keyOfAnn,
 	})
@@ -198,7 +198,7 @@ func TestAPIKeysAreCredentials(t *testing.T) {
 
 			// A 401 for a request with a key is a failed login, and /login allows one.
 			node.Get("/login?"+query, headers...)
-			checkStatus(t, "a second failure", node.Get("/login?"+query, headers...), 429)
+			node.Get("/login?"+query, headers...).CheckStatus(t, "a second failure", 429)
 		})
 	}
 

@@ -160,7 +160,7 @@ func TestLoginLimitReportsTheRemainingAttempts(t *testing.T) {
 		if got := headers.Get("RateLimit"); !strings.HasPrefix(got, want) {
 			t.Errorf("attempt %d: got RateLimit: %s, want it to begin with %s", i+1, got, want)
 		}
-		checkHeaders(t, "the response", headers, map[string]string{"RateLimit-Policy": `"login";q=2;w=3600`})
+		nodetest.CheckHeaders(t, "the response", headers, map[string]string{"RateLimit-Policy": `"login";q=2;w=3600`})
 	}
 }
 
@@ -199,7 +199,7 @@ routes:
 		"wrong":                 {401, 401, 429},
 	} {
 		for _, want := range wantStatuses {
-			checkStatus(t, token, node.Get("/", "Authorization", "Bearer "+token), want)
+			node.Get("/", "Authorization", "Bearer "+token).CheckStatus(t, token, want)
 		}
 	}
 }

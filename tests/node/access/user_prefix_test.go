@@ -39,7 +39,7 @@ routes:
 	}
 	check := func(resp harness.Response, want identity) {
 		t.Helper()
-		checkHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{"X-User-ID": want.header})
+		nodetest.CheckHeaders(t, "the upstream", receivedHeaders(t, resp), map[string]string{"X-User-ID": want.header})
 		if got := nodetest.Received(t, resp).URI; got != "/a?by="+url.QueryEscape(want.user) {
 			t.Errorf("the upstream received %s, want the user %s", got, want.user)
 		}

@@ -22,7 +22,7 @@ func expectBill(t *testing.T, node *harness.Node, user string, want bill) {
 		return strings.Count(node.Log.String(), `"user":"`+user+`"`) == want.requests
 	})
 
-	if got := nodetest.LimitOf(node, t, "calls", user).Used; got != want.used {
+	if got := nodetest.LimitOf(t, node, "calls", user).Used; got != want.used {
 		t.Errorf("%s is billed %d, want %d", user, got, want.used)
 	}
 }
@@ -175,7 +175,7 @@ routes:
 
 	expectStatuses(t, node, "/cheap", 7, "5×200 2×429", bearer(t, claims{"sub": "ann", "quota": 5})...)
 
-	if got := nodetest.LimitOf(node, t, "calls", "ann").Capacity; got != 5 {
+	if got := nodetest.LimitOf(t, node, "calls", "ann").Capacity; got != 5 {
 		t.Errorf("a lookup shows the quota %d, want 5", got)
 	}
 }

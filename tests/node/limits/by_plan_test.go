@@ -124,7 +124,7 @@ routes:
 			expectStatuses(t, node.For(t), "/a", 10, want, headers...)
 
 			resp := node.For(t).Get("/a", headers...)
-			checkHeaders(t, name, resp.Header, map[string]string{"X-RateLimit-Limit": strconv.Itoa(wantBurst)})
+			nodetest.CheckHeaders(t, name, resp.Header, map[string]string{"X-RateLimit-Limit": strconv.Itoa(wantBurst)})
 			if got := resp.Header.Get("RateLimit-Policy"); !strings.Contains(got, fmt.Sprintf(";q=%d;", wantBurst)) {
 				t.Errorf("got the policy %q, want q=%d", got, wantBurst)
 			}
@@ -140,7 +140,9 @@ routes:
 
 	unlimited := bearer(t, claims{"sub": "olga", "plan": "office"})
 	expectStatuses(t, node, "/a", 10, "10×200", unlimited...)
-	checkHeaders(t, "unlimited", node.Get("/a", unlimited...).Header, map[string]string{"X-RateLimit-Limit": ""})
+	nodetest.CheckHeaders(t, "unlimited", node.Get("/a", unlimited...).Header, map[string]string{
+		"X-RateLimit-Limit": "",
+	})
 
 	// The log explains a rejection with the numbers of the plan.
 	const cause = `routes[0].rate_limit is {key_by: user, rate: 3, per: day, burst: 6} for the plan pro`
@@ -202,7 +204,7 @@ routes:
 			id = r.Limit
 		}
 	}
-	if got := nodetest.LimitOf(node, t, url.PathEscape(id), "127.0.0.1"); got.Used != 4 || got.Capacity != 4 {
+	if got := nodetest.LimitOf(t, node, url.PathEscape(id), "127.0.0.1"); got.Used != 4 || got.Capacity != 4 {
 		t.Errorf("%q: got %+v, want 4 of 4", id, got)
 	}
 }
@@ -249,7 +251,7 @@ routes:
 	expectStatuses(t, node, "/search", 4, "3×200 1×429", paul...)
 	expectStatuses(t, node, "/lookup", 4, "3×200 1×429", paul...)
 
-	if got := nodetest.LimitOf(node, t, "credits", "paul"); got.Used != 33 || got.Capacity != 33 {
+	if got := nodetest.LimitOf(t, node, "credits", "paul"); got.Used != 33 || got.Capacity != 33 {
 		t.Errorf("got %+v, want 33 of 33 used", got)
 	}
 }
@@ -289,7 +291,7 @@ routes:
 		"GET /billing/report.php/x": 400,
 	} {
 		request := fmt.Sprintf("%s HTTP/1.1\r\nHost: a\r\n%s: %s\r\n\r\n", line, ann[0], ann[1])
-		checkStatus(t, line, harness.RequestRaw(t, node.Addr, request), want)
+		harness.RequestRaw(t, node.Addr, request).CheckStatus(t, line, want)
 	}
 }
 

@@ -27,7 +27,7 @@ func TestOnlyReportedCostsAreCapped(t *testing.T) {
 	node.Get("/a")
 	nodetest.WaitForLog(t, node, `"path":"/a"`)
 
-	used := func(limit string) int { return nodetest.LimitOf(node, t, limit, "127.0.0.1").Used }
+	used := func(limit string) int { return nodetest.LimitOf(t, node, limit, "127.0.0.1").Used }
 	if got := used("traffic"); got != 180_000 {
 		t.Errorf("%d bytes are billed, want all 180000", got)
 	}

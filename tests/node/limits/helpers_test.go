@@ -2,7 +2,6 @@ package limits
 
 import (
 	"fmt"
-	"net/http"
 	"strings"
 	"testing"
 
@@ -45,29 +44,11 @@ func expectStatuses(t *testing.T, node *harness.Node, path string, requests int,
 	}
 }
 
-// checkStatus reports an error if the response to the described request has another status.
-func checkStatus(t *testing.T, request string, resp harness.Response, want int) {
-	t.Helper()
-	if resp.Status != want {
-		t.Errorf("%s: got status %d and %.100q, want %d", request, resp.Status, resp.Body, want)
-	}
-}
-
-// checkHeaders compares the headers that want names. Repeated headers are joined with "|", and "" is a missing one.
-func checkHeaders(t *testing.T, what string, headers http.Header, want map[string]string) {
-	t.Helper()
-	for name, wantValue := range want {
-		if got := strings.Join(headers.Values(name), "|"); got != wantValue {
-			t.Errorf("%s: got %s: %q, want %q", what, name, got, wantValue)
-		}
-	}
-}
-
 // waitForUsage waits until the caller with this key has used exactly that much of a limit. A cost that depends on the
 // response is settled only after the client has received it.
 func waitForUsage(t *testing.T, node *harness.Node, limit, key string, want int) {
 	t.Helper()
-	used := func() int { return nodetest.LimitOf(node, t, limit, key).Used }
+	used := func() int { return nodetest.LimitOf(t, node, limit, key).Used }
 	condition := fmt.Sprintf("%s has used %d of %s (at first: %d)", key, want, limit, used())
 	testutil.Eventually(t, condition, func() bool { return used() == want })
 }

@@ -18,13 +18,13 @@ routes: [{path: "/slow", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day
 	for range 3 {
 		resp := node.Get("/slow")
 		resp.CheckProblem(t, 503, "overloaded")
-		checkHeaders(t, "the 503", resp.Header, map[string]string{"Retry-After": "1", "X-RateLimit-Limit": ""})
+		nodetest.CheckHeaders(t, "the 503", resp.Header, map[string]string{"Retry-After": "1", "X-RateLimit-Limit": ""})
 	}
-	checkStatus(t, "/health", node.Get("/health"), 200)
+	node.Get("/health").CheckStatus(t, "/health", 200)
 
 	// The second token of the burst is still there.
-	checkStatus(t, "the first request", release(), 200)
-	checkStatus(t, "the last request", node.Get("/slow"), 200)
+	release().CheckStatus(t, "the first request", 200)
+	node.Get("/slow").CheckStatus(t, "the last request", 200)
 	if got := node.Metrics().Sum("gateway_inflight_rejected_total"); got != 3 {
 		t.Errorf("%g rejected requests are counted, want 3", got)
 	}
@@ -77,7 +77,7 @@ routes:
 		defer nodetest.HoldRequest(t, node, upstream, "/slow")()
 	}
 
-	checkStatus(t, "the fourth request of a client", node.Get("/slow"), 200)
+	node.Get("/slow").CheckStatus(t, "the fourth request of a client", 200)
 }
 
 // A try that is short because the configuration says so counts against the backend, however long timeout_ms is.
@@ -93,8 +93,8 @@ routes:
 `)
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 
-	checkStatus(t, "the request that times out", node.Get("/a"), 504)
-	checkStatus(t, "the next one, at the open breaker", node.Get("/a"), 503)
+	node.Get("/a").CheckStatus(t, "the request that times out", 504)
+	node.Get("/a").CheckStatus(t, "the next one, at the open breaker", 503)
 }
 
 // Behind a load balancer, nothing else limits a client. By default it gets a quarter of max_in_flight, which is 1 here.
@@ -108,16 +108,16 @@ func TestOneClientGetsOnlyItsShareOfMaxInFlight(t *testing.T) {
 
 	resp := node.Get("/slow", alice...)
 	resp.CheckProblem(t, 429, "too-many-connections")
-	checkHeaders(t, "the 429", resp.Header, map[string]string{"Retry-After": "1"})
+	nodetest.CheckHeaders(t, "the 429", resp.Header, map[string]string{"Retry-After": "1"})
 	if got := node.Metrics().Sum("gateway_client_limit_rejected_total", `limit="max_in_flight_per_client"`); got != 1 {
 		t.Errorf("%g rejected requests are counted, want 1", got)
 	}
-	checkStatus(t, "another client", node.Get("/slow", bob...), 200)
+	node.Get("/slow", bob...).CheckStatus(t, "another client", 200)
 
 	release()
-	checkStatus(t, "after the request has ended", node.Get("/slow", alice...), 200)
+	node.Get("/slow", alice...).CheckStatus(t, "after the request has ended", 200)
 
 	// Requests without a forwarded address are only subject to the node's limit.
 	defer nodetest.HoldRequest(t, node, upstream, "/slow")()
-	checkStatus(t, "a second request of an unknown client", node.Get("/slow"), 200)
+	node.Get("/slow").CheckStatus(t, "a second request of an unknown client", 200)
 }

@@ -84,7 +84,7 @@ func TestEarlyResponseToAKeptBody(t *testing.T) {
 
 	resp := harness.Request(t, "PUT", node.URL("/a"), strings.Repeat("a", 20_000_000))
 
-	checkStatus(t, "the upload", resp, http.StatusPaymentRequired)
+	resp.CheckStatus(t, "the upload", http.StatusPaymentRequired)
 }
 
 // Each provider has its own key, which must reach neither the other provider nor the admin port or the log.
@@ -110,7 +110,7 @@ routes:
 	})
 	checkBackup := func(resp harness.Response, wantKey string) {
 		t.Helper()
-		checkHeaders(t, "the backup", nodetest.Received(t, resp).Headers, map[string]string{
+		nodetest.CheckHeaders(t, "the backup", nodetest.Received(t, resp).Headers, map[string]string{
 			"Authorization": "",
 			"Api-Key":       wantKey,
 			"Api_key":       "",
@@ -121,7 +121,8 @@ routes:
 
 	// The primary rejects the request, and the retry goes to the backup.
 	checkBackup(node.Get("/a?q=1", "Api-Key", "forged"), "key-of-backup 1")
-	checkHeaders(t, "the primary", testutil.Receive(t, "the primary gets the request", ofPrimary), map[string]string{
+	receivedByPrimary := testutil.Receive(t, "the primary gets the request", ofPrimary)
+	nodetest.CheckHeaders(t, "the primary", receivedByPrimary, map[string]string{
 		"Authorization": "key-of-primary",
 		"Api-Key":       "forged",
 		"Api_key":       "",

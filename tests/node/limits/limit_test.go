@@ -99,7 +99,7 @@ routes:
 
 			resp := node.Get(test.path, bearer(t, claims{"sub": fmt.Sprint(test.claim), "n": test.claim})...)
 
-			checkStatus(t, test.path, resp, 200)
+			resp.CheckStatus(t, test.path, 200)
 			policy := resp.Header.Get("RateLimit-Policy")
 			if !strings.Contains(policy+";", fmt.Sprintf(";q=%d;", test.wantLimit)) {
 				t.Errorf("got the policy %s, want q=%d", policy, test.wantLimit)

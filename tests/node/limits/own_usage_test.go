@@ -35,8 +35,8 @@ func expectOwnUsage(t *testing.T, resp harness.Response, wantPlan string, wantQu
 	if usage.Plan != wantPlan || !slices.Equal(quotas, wantQuotas) {
 		t.Errorf("got the plan %q with %q, want %q with %q", usage.Plan, quotas, wantPlan, wantQuotas)
 	}
-	checkStatus(t, "the usage", resp, http.StatusOK)
-	checkHeaders(t, "the usage", resp.Header, map[string]string{"Cache-Control": "no-store"})
+	resp.CheckStatus(t, "the usage", http.StatusOK)
+	nodetest.CheckHeaders(t, "the usage", resp.Header, map[string]string{"Cache-Control": "no-store"})
 }
 
 func TestCallersSeeOnlyTheirOwnUsage(t *testing.T) {

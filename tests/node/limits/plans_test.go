@@ -63,7 +63,7 @@ routes:
 
 	// A response describes both limits of the plan. The burst of 4 refills in four days.
 	resp := node.Get("/a", bearer(t, claims{"sub": "dan", "plan": "pro"})...)
-	checkHeaders(t, "a first request", resp.Header, map[string]string{
+	nodetest.CheckHeaders(t, "a first request", resp.Header, map[string]string{
 		"RateLimit-Policy": `"user-day";q=4;w=345600, "user-quota-day";q=5;w=86400`,
 	})
 	want := regexp.MustCompile(`^"user-day";r=3;t=\d+, "user-quota-day";r=4;t=`)
@@ -232,7 +232,7 @@ routes:
 		t.Errorf("the cluster page shows the limit as %+v, want %+v", got, want)
 	}
 	id := url.PathEscape(want.ID)
-	if got := nodetest.LimitOf(node, t, id, "ann"); got.Used != 5 || got.Remaining != 0 || got.Capacity != 5 {
+	if got := nodetest.LimitOf(t, node, id, "ann"); got.Used != 5 || got.Remaining != 0 || got.Capacity != 5 {
 		t.Errorf("got %+v, want all 5 used", got)
 	}
 
@@ -268,13 +268,13 @@ routes:
 	if resp.Status != 301 || resp.Body != "" {
 		t.Errorf("/old/page: got %+v, want a 301 without a body", resp)
 	}
-	checkHeaders(t, "/old/page", resp.Header, map[string]string{"Location": "https://new.example/"})
+	nodetest.CheckHeaders(t, "/old/page", resp.Header, map[string]string{"Location": "https://new.example/"})
 
 	resp = node.Get("/status")
 	if resp.Status != 200 || resp.Body != `{"up": true}` {
 		t.Errorf("/status: got %+v, want the configured body", resp)
 	}
-	checkHeaders(t, "/status", resp.Header, map[string]string{"Content-Type": "application/json"})
+	nodetest.CheckHeaders(t, "/status", resp.Header, map[string]string{"Content-Type": "application/json"})
 
 	// Limits apply as on any route.
 	expectStatuses(t, node, "/check", 2, "1×204 1×429", "X-Tool", "a")

@@ -87,10 +87,10 @@ routes:
 	// A request in progress does take the only permit.
 	release := nodetest.HoldRequest(t, node, upstream, "/day")
 	node.Get("/day", "X-Caller", "bob").CheckProblem(t, 429, "concurrency-exceeded")
-	checkStatus(t, "the request with the permit", release(), 200)
+	release().CheckStatus(t, "the request with the permit", 200)
 
 	// Bob's second token was refunded, so he does not have to wait.
-	checkStatus(t, "after a rejected request", node.Get("/day", "X-Caller", "bob"), 200)
+	node.Get("/day", "X-Caller", "bob").CheckStatus(t, "after a rejected request", 200)
 }
 
 // A node that stops rejects at once what it cannot serve in time.

@@ -50,8 +50,8 @@ func expectCharges(t *testing.T, node *harness.Node, want charges) {
 	testutil.Eventually(t, "all requests are logged", func() bool { return node.Log.Count(`"bytes_out"`) == want.rate })
 
 	got := charges{
-		rate:  nodetest.LimitOf(node, t, "rate", "127.0.0.1").Used,
-		quota: nodetest.LimitOf(node, t, "quota", "127.0.0.1").Used,
+		rate:  nodetest.LimitOf(t, node, "rate", "127.0.0.1").Used,
+		quota: nodetest.LimitOf(t, node, "quota", "127.0.0.1").Used,
 	}
 	if got != want {
 		t.Errorf("got the charges %+v, want %+v", got, want)

@@ -45,7 +45,7 @@ defaults: {rate_limit: {name: calls, key_by: user, quota: 10, per: month, by_pla
 		}
 	}
 
-	if got := nodetest.LimitOf(node, t, "calls", "ann").Used; got != calls {
+	if got := nodetest.LimitOf(t, node, "calls", "ann").Used; got != calls {
 		t.Errorf("%d calls are billed, want %d", got, calls)
 	}
 }

@@ -104,7 +104,7 @@ routes: [{path: /a, rate_limit: %s, middleware: [next]}]`,
 					if request > test.wantAdmitted {
 						want = 429
 					}
-					checkStatus(t, fmt.Sprint("request ", request), resp, want)
+					resp.CheckStatus(t, fmt.Sprint("request ", request), want)
 					if got := resp.Header.Get("RateLimit"); strings.Count(got, "shared") != 1 {
 						t.Errorf("request %d: got RateLimit: %s, want the limit once", request, got)
 					}

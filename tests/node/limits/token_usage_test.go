@@ -35,7 +35,7 @@ func expectTokens(t *testing.T, node *harness.Node, want tokenCost) {
 	nodetest.WaitForLog(t, node, `"bytes_out"`)
 
 	got := tokenCost{
-		tokens:  nodetest.LimitOf(node, t, "tokens", "").Used,
+		tokens:  nodetest.LimitOf(t, node, "tokens", "").Used,
 		unknown: int(node.Metrics().Sum("gateway_limiter_unknown_costs_total")),
 	}
 	if got != want {

@@ -97,7 +97,7 @@ routes:
 
 			resp := node.Get("/a")
 
-			checkHeaders(t, "the response", resp.Header, test.want)
+			nodetest.CheckHeaders(t, "the response", resp.Header, test.want)
 		})
 	}
 }

@@ -183,7 +183,7 @@ routes: [{path: /a, upstream: "${UPSTREAM}", rate_limit: {name: calls, quota: 10
 			if got := node.Metrics().Sum("http_requests_total", `route="/a"`, class); got != 1 {
 				t.Errorf("%g requests have %s, want 1", got, class)
 			}
-			if used := nodetest.LimitOf(node.Node, t, "calls", "127.0.0.1").Used; used != 1 {
+			if used := nodetest.LimitOf(t, node.Node, "calls", "127.0.0.1").Used; used != 1 {
 				t.Errorf("%d requests are billed, want 1", used)
 			}
 		})

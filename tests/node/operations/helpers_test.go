@@ -6,14 +6,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// checkStatus reports an error if the response to the described request has another status.
-func checkStatus(t *testing.T, request string, resp harness.Response, want int) {
-	t.Helper()
-	if resp.Status != want {
-		t.Errorf("%s: got status %d and %.100q, want %d", request, resp.Status, resp.Body, want)
-	}
-}
-
 // statusOf returns the problems and notes of the node's cluster page, each in a line with its cause.
 func statusOf(t *testing.T, node *harness.Node) (problems, notes string) {
 	t.Helper()

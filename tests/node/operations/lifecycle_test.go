@@ -107,7 +107,7 @@ func TestStopWaitsForRequestsInFlight(t *testing.T) {
 	}()
 	nodetest.WaitForLog(t, node, `"message":"stopping"`)
 
-	checkStatus(t, "the request in flight", release(), 200)
+	release().CheckStatus(t, "the request in flight", 200)
 	<-stopped
 }
 

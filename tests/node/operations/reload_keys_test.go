@@ -131,7 +131,7 @@ func TestEachBasicKeyReloadsUnderLoad(t *testing.T) {
 		},
 		{
 			old: "auth_required: false", next: "auth_required: true", loadPath: public,
-			check: func(g *basicGateway) { checkStatus(g.t, "without a token", g.Get(public), 401) },
+			check: func(g *basicGateway) { g.Get(public).CheckStatus(g.t, "without a token", 401) },
 		},
 		{
 			old: "timeout_ms: 300000", next: "timeout_ms: 50", loadPath: users,

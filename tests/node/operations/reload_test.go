@@ -124,7 +124,7 @@ func TestInvalidFileChangesNothing(t *testing.T) {
 			if node.For(t).Metrics().Sum("gateway_config_info", `loads="1"`) != 1 {
 				t.Error("the first configuration is no longer in effect")
 			}
-			checkStatus(t, "the old route", node.For(t).Get("/v1"), 200)
+			node.For(t).Get("/v1").CheckStatus(t, "the old route", 200)
 		})
 	}
 
@@ -151,8 +151,8 @@ routes:
 
 	nodetest.Reload(t, node, nodetest.ConfigFile(routes+`  - {path: /other, upstream: "${UPSTREAM}"}`))
 
-	checkStatus(t, "the new route", node.Get("/other"), 200)
-	checkStatus(t, "the third request with a burst of 2", node.Get("/limited"), 429)
+	node.Get("/other").CheckStatus(t, "the new route", 200)
+	node.Get("/limited").CheckStatus(t, "the third request with a burst of 2", 429)
 }
 
 // Clients send requests while the file changes ten times. The sixth version is invalid.

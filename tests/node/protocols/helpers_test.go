@@ -109,8 +109,8 @@ func handleUntilAborted(upstream *harness.Upstream) (received, aborted chan stru
 	return received, aborted
 }
 
-// liveHeap returns the bytes in use after a garbage collection.
-func liveHeap() int64 {
+// liveHeapAndStacks returns the bytes in use after a garbage collection.
+func liveHeapAndStacks() int64 {
 	runtime.GC()
 	var stats runtime.MemStats
 	runtime.ReadMemStats(&stats)

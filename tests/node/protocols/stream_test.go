@@ -37,7 +37,7 @@ func (b *measuredBody) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	if b.heap == 0 && b.read > b.size/8*7 {
-		b.heap = liveHeap()
+		b.heap = liveHeapAndStacks()
 	}
 	n := min(int64(len(p)), b.size-b.read)
 	b.read += n
@@ -93,7 +93,7 @@ func TestLargeBodiesUseConstantMemory(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			before := liveHeap()
+			before := liveHeapAndStacks()
 			body := &measuredBody{size: *transfer}
 
 			received := test.send(t, body, test.contentLength)
@@ -127,7 +127,7 @@ func sendWithoutTimeout(t *testing.T, req *http.Request) io.Reader {
 func TestDeclaredLengthReservesNoMemory(t *testing.T) {
 	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) })
-	before := liveHeap()
+	before := liveHeapAndStacks()
 
 	// 150 clients declare 600 MiB together, but send little. A request is in flight once its body has begun.
 	for range 50 {
@@ -139,7 +139,7 @@ func TestDeclaredLengthReservesNoMemory(t *testing.T) {
 		return node.Metrics().Sum("http_requests_in_flight") == 2*50
 	})
 
-	if grown := liveHeap() - before; grown > 24<<20 {
+	if grown := liveHeapAndStacks() - before; grown > 24<<20 {
 		t.Errorf("the heap grew by %d MiB, want at most 24", grown>>20)
 	}
 }

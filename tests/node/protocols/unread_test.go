@@ -35,14 +35,14 @@ func TestUnreadMetricsNeedLittleMemory(t *testing.T) {
 
 	// Each reader asks for a format of its own, but must not get a copy of its own.
 	client := dialWithWindow(t, node, headersOnly)
-	before := liveHeap()
+	before := liveHeapAndStacks()
 	var size int
 	for i := range readers {
 		_, size = client.getHeader("/metrics",
 			"accept", fmt.Sprint("text/plain;escaping=dots;a=", i),
 			"accept-encoding", fmt.Sprint("coding", i))
 	}
-	if used := int(liveHeap() - before); used > 20*size {
+	if used := int(liveHeapAndStacks() - before); used > 20*size {
 		t.Errorf("%d readers of %d bytes use %d bytes, want at most 20 times the size", readers, size, used)
 	}
 	if len(client.resets) > 0 {

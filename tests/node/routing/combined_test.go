@@ -114,9 +114,9 @@ routes: [{path: /a, methods: [GET], upstream: "${UPSTREAM}"}]
 		t.Helper()
 		resp := harness.RequestRaw(t, node.Addr, request+"\r\nHost: a\r\n\r\n")
 
-		checkStatus(t, request, resp, wantStatus)
+		resp.CheckStatus(t, request, wantStatus)
 		want := headerValues{"X-Ip": "127.0.0.1", "X-Uri": wantURI, "X-User": "", "X-Fixed": "a"}
-		checkHeaders(t, request, resp.Header, want)
+		nodetest.CheckHeaders(t, request, resp.Header, want)
 	}
 
 	f("GET /b?apikey=secret&c HTTP/1.1", 404, "/b?c")

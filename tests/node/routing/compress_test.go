@@ -69,12 +69,15 @@ func TestResponsesAreCompressedAsTheClientAsks(t *testing.T) {
 		}
 
 		if coding == "identity" {
-			checkHeaders(t, what, resp.Header, headerValues{"Vary": "Accept-Encoding", "Accept-Ranges": "bytes"})
+			nodetest.CheckHeaders(t, what, resp.Header, headerValues{
+				"Vary":          "Accept-Encoding",
+				"Accept-Ranges": "bytes",
+			})
 			return
 		}
 		// The upstream's ranges do not apply to the compressed body.
 		want := headerValues{"Vary": "Accept-Encoding", "Accept-Ranges": "", "Content-Encoding": coding}
-		checkHeaders(t, what, resp.Header, want)
+		nodetest.CheckHeaders(t, what, resp.Header, want)
 		if len(resp.Body) > size/3 {
 			t.Errorf("%s: got %d bytes, want at most a third of %d", what, len(resp.Body), size)
 		}
@@ -100,10 +103,10 @@ func TestResponsesAreCompressedAsTheClientAsks(t *testing.T) {
 	}
 
 	resp := node.Get("/off/?size=2000", "Accept-Encoding", "gzip")
-	checkHeaders(t, "a route without compress", resp.Header, headerValues{"Content-Encoding": "", "Vary": ""})
+	nodetest.CheckHeaders(t, "a route without compress", resp.Header, headerValues{"Content-Encoding": "", "Vary": ""})
 
 	resp = harness.Request(t, "HEAD", node.URL("/plain/?size=2000"), "", "Accept-Encoding", "gzip")
-	checkHeaders(t, "HEAD", resp.Header, headerValues{
+	nodetest.CheckHeaders(t, "HEAD", resp.Header, headerValues{
 		"Content-Length":   "2000",
 		"Content-Encoding": "",
 		"Vary":             "Accept-Encoding",
@@ -137,13 +140,13 @@ func TestCompressedResponsesCanBeRevalidated(t *testing.T) {
 		t.Run(testutil.CaseName(url, coding), func(t *testing.T) {
 			t.Helper()
 			resp := node.For(t).Get(url, "Accept-Encoding", coding)
-			checkHeaders(t, "the first response", resp.Header, headerValues{"Etag": wantTag})
+			nodetest.CheckHeaders(t, "the first response", resp.Header, headerValues{"Etag": wantTag})
 
 			resp = node.For(t).Get(url, "Accept-Encoding", coding, "If-None-Match", wantTag)
-			checkStatus(t, "If-None-Match", resp, 304)
-			checkHeaders(t, "the 304", resp.Header, headerValues{"Etag": wantTag, "Vary": "Accept-Encoding"})
+			resp.CheckStatus(t, "If-None-Match", 304)
+			nodetest.CheckHeaders(t, "the 304", resp.Header, headerValues{"Etag": wantTag, "Vary": "Accept-Encoding"})
 
-			checkStatus(t, "If-Match", harness.Request(t, "PUT", node.URL(url), "", "If-Match", wantTag), 200)
+			harness.Request(t, "PUT", node.URL(url), "", "If-Match", wantTag).CheckStatus(t, "If-Match", 200)
 		})
 	}
 
@@ -161,8 +164,8 @@ func TestCompressedResponsesCanBeRevalidated(t *testing.T) {
 		}
 	}
 	resp := node.Get("/plain/", "If-None-Match", `"v1+gzip"`)
-	checkStatus(t, "If-None-Match without W/", resp, 304)
-	checkHeaders(t, "the 304", resp.Header, headerValues{"Etag": `W/"v1+gzip"`})
+	resp.CheckStatus(t, "If-None-Match without W/", 304)
+	nodetest.CheckHeaders(t, "the 304", resp.Header, headerValues{"Etag": `W/"v1+gzip"`})
 }
 
 // Each part arrives before the upstream sends the next. Then the upstream either ends with a trailer, or aborts, which

@@ -400,7 +400,7 @@ func (c exampleCase) check(t *testing.T, forwarded forwardedRequest, resp harnes
 	}
 
 	if c.wantStatus != 0 {
-		checkStatus(t, c.request, resp, c.wantStatus)
+		resp.CheckStatus(t, c.request, c.wantStatus)
 	}
 	headers := headerLines(resp.Header)
 	for _, want := range c.wantHeaders {

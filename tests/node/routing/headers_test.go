@@ -34,7 +34,7 @@ func TestForwardedHeaders(t *testing.T) {
 			t.Helper()
 			received := upstreamHeaders(t, node, lines...)
 
-			checkHeaders(t, "the upstream", received, want)
+			nodetest.CheckHeaders(t, "the upstream", received, want)
 			if strings.Contains(fmt.Sprint(received), "6.6.6.6") {
 				t.Errorf("the upstream got a forged address: %v", received)
 			}
@@ -137,14 +137,16 @@ func TestOnlyTrustedProxiesOverrideTheURL(t *testing.T) {
 		"X-Host", "X-Original-Host", "X-Forwarded-Server", "X-Url-Scheme", "X-Scheme", "Front-End-Https",
 		"X-Forwarded-Ssl", "X-Forwarded-User",
 	} {
-		checkHeaders(t, "from a client", upstreamHeaders(t, direct, name+": /admin"), headerValues{name: ""})
-		checkHeaders(t, "from a proxy", upstreamHeaders(t, proxied, name+": /admin"), headerValues{name: "/admin"})
+		nodetest.CheckHeaders(t, "from a client", upstreamHeaders(t, direct, name+": /admin"), headerValues{name: ""})
+		nodetest.CheckHeaders(t, "from a proxy", upstreamHeaders(t, proxied, name+": /admin"), headerValues{
+			name: "/admin",
+		})
 	}
 
 	// A proxy that removes the usual spelling lets these pass, so they may come from its client.
 	for _, name := range []string{"x_rewrite_url", "X.Original.Host"} {
-		checkHeaders(t, "from a client", upstreamHeaders(t, direct, name+": /admin"), headerValues{name: ""})
-		checkHeaders(t, "from a proxy", upstreamHeaders(t, proxied, name+": /admin"), headerValues{name: ""})
+		nodetest.CheckHeaders(t, "from a client", upstreamHeaders(t, direct, name+": /admin"), headerValues{name: ""})
+		nodetest.CheckHeaders(t, "from a proxy", upstreamHeaders(t, proxied, name+": /admin"), headerValues{name: ""})
 	}
 }
 
@@ -159,7 +161,7 @@ func TestHeadersListedInConnectionAreRemoved(t *testing.T) {
 	} {
 		received := upstreamHeaders(t, node, connection, "X-Hop: 1", "X-Hop: 2", "Cookie: a=1", "X-Kept: 1")
 
-		checkHeaders(t, connection, received, headerValues{
+		nodetest.CheckHeaders(t, connection, received, headerValues{
 			"Connection": "",
 			"X-Hop":      "",
 			"Cookie":     "",
@@ -230,14 +232,14 @@ func TestFeaturesThatAreOffChangeNoHeader(t *testing.T) {
 	node, _ := nodetest.Start(t, openRoute)
 
 	received := upstreamHeaders(t, node, "X-User-ID: ann")
-	checkHeaders(t, "the upstream", received, headerValues{"X-User-ID": "ann", "Traceparent": ""})
+	nodetest.CheckHeaders(t, "the upstream", received, headerValues{"X-User-ID": "ann", "Traceparent": ""})
 
 	for _, parent := range []string{
 		"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
 		"a format of the future",
 	} {
 		received := upstreamHeaders(t, node, "traceparent: "+parent, "tracestate: A = b")
-		checkHeaders(t, "the upstream", received, headerValues{"Traceparent": parent, "Tracestate": "A = b"})
+		nodetest.CheckHeaders(t, "the upstream", received, headerValues{"Traceparent": parent, "Tracestate": "A = b"})
 	}
 }
 
@@ -273,7 +275,9 @@ routes:
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
 			resp := node.For(t).Get(path+"?echo=Origin", "Origin", "https://app.example")
 
-			checkHeaders(t, path, resp.Header, headerValues{"Access-Control-Allow-Origin": "https://app.example"})
+			nodetest.CheckHeaders(t, path, resp.Header, headerValues{
+				"Access-Control-Allow-Origin": "https://app.example",
+			})
 			if resp.Body != want {
 				t.Errorf("%s: the upstream got the origin %q, want %q", path, resp.Body, want)
 			}
@@ -295,7 +299,7 @@ routes:
 
 	hash := func(value string) string { return fmt.Sprintf("hash:%.16x", sha256.Sum256([]byte(value))) }
 	key := hash("first-value") + "," + hash("second-value")
-	if got := nodetest.LimitOf(node, t, "signed", key).Used; got != 1 {
+	if got := nodetest.LimitOf(t, node, "signed", key).Used; got != 1 {
 		t.Errorf("the bucket %s has %d used, want 1", key, got)
 	}
 }

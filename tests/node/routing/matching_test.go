@@ -28,11 +28,11 @@ routes:
 
 	resp := node.Get("/own", "Remote-User", "root")
 	checkReceived(t, resp, headerValues{"Remote-User": "", "X-Shared": "default", "X-Own": "route"})
-	checkHeaders(t, "/own", resp.Header, headerValues{"X-Frame-Options": "DENY", "Link": "<default>|<route>"})
+	nodetest.CheckHeaders(t, "/own", resp.Header, headerValues{"X-Frame-Options": "DENY", "Link": "<default>|<route>"})
 
 	// A route can remove a default header, and a built-in endpoint does not get it.
 	for _, path := range []string{"/frame", "/docs"} {
-		checkHeaders(t, path, node.Get(path).Header, headerValues{"X-Frame-Options": ""})
+		nodetest.CheckHeaders(t, path, node.Get(path).Header, headerValues{"X-Frame-Options": ""})
 	}
 
 	// Errors get the default headers too, but never become cacheable.
@@ -43,8 +43,11 @@ routes:
 		"GET /a/../b":  400,
 	} {
 		resp := harness.RequestRaw(t, node.Addr, request+" HTTP/1.1\r\nHost: a\r\n\r\n")
-		checkStatus(t, request, resp, wantStatus)
-		checkHeaders(t, request, resp.Header, headerValues{"X-Frame-Options": "DENY", "Cache-Control": "no-store"})
+		resp.CheckStatus(t, request, wantStatus)
+		nodetest.CheckHeaders(t, request, resp.Header, headerValues{
+			"X-Frame-Options": "DENY",
+			"Cache-Control":   "no-store",
+		})
 	}
 }
 
@@ -78,7 +81,7 @@ routes:
 		w.Header().Set("Content-Length", "100000")
 		_, _ = w.Write(make([]byte, 100_000))
 	})
-	checkHeaders(t, "the response", node.Get("/a").Header, headerValues{
+	nodetest.CheckHeaders(t, "the response", node.Get("/a").Header, headerValues{
 		"X-Debug-Host":     "",
 		"X-Debugger":       "stays",
 		"Content-Language": "",
@@ -94,7 +97,7 @@ routes: [{path: /a, deny: [203.0.113.2]}, {path: /b}]
 `, "trusted_proxies: [127.0.0.1]")
 	f := func(path, client string, want int) {
 		t.Helper()
-		checkStatus(t, path+" from "+client, node.Get(path, "X-Forwarded-For", client), want)
+		node.Get(path, "X-Forwarded-For", client).CheckStatus(t, path+" from "+client, want)
 	}
 
 	f("/a", "203.0.113.1", 403)
@@ -178,10 +181,10 @@ defaults: {respond: {}, auth_optional: true}
 routes: [{path: /a}, {path: /b}]
 `, `trusted_proxies: ["127.0.0.1"]`)
 
-			checkStatus(t, "a client's first request", node.Get("/a", header, clients[0]), 200)
-			checkStatus(t, "its second, to another route", node.Get("/b", header, clients[0]), 200)
-			checkStatus(t, "its third", node.Get("/a", header, clients[0]), 429)
-			checkStatus(t, "another client", node.Get("/a", header, clients[1]), 200)
+			node.Get("/a", header, clients[0]).CheckStatus(t, "a client's first request", 200)
+			node.Get("/b", header, clients[0]).CheckStatus(t, "its second, to another route", 200)
+			node.Get("/a", header, clients[0]).CheckStatus(t, "its third", 429)
+			node.Get("/a", header, clients[1]).CheckStatus(t, "another client", 200)
 
 			policy := node.Get("/a", header, clients[2]).Header.Get("RateLimit-Policy")
 			if !strings.HasPrefix(policy, `"global-`) {
@@ -203,12 +206,12 @@ routes: [{path: /a, respond: {}}]
 `, `trusted_proxies: ["127.0.0.1"]`)
 	getFrom := func(client string) harness.Response { return node.Get("/a", "X-Forwarded-For", client) }
 
-	checkStatus(t, "the first request", getFrom("203.0.113.1"), 200)
-	checkStatus(t, "the second request", getFrom("203.0.113.1"), 200)
-	checkStatus(t, "above the 2 of one address", getFrom("203.0.113.1"), 429)
+	getFrom("203.0.113.1").CheckStatus(t, "the first request", 200)
+	getFrom("203.0.113.1").CheckStatus(t, "the second request", 200)
+	getFrom("203.0.113.1").CheckStatus(t, "above the 2 of one address", 429)
 
-	checkStatus(t, "another address", getFrom("203.0.113.2"), 200)
-	checkStatus(t, "above the 3 of all together", getFrom("203.0.113.2"), 429)
+	getFrom("203.0.113.2").CheckStatus(t, "another address", 200)
+	getFrom("203.0.113.2").CheckStatus(t, "above the 3 of all together", 429)
 }
 
 // A variant is a route with conditions on headers or the query. Its place in the file does not matter, and it has the

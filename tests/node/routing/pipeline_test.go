@@ -21,7 +21,7 @@ func TestRequestIsForwardedWithItsIDAndTrace(t *testing.T) {
 
 	resp := node.Get("/open/a/b?q=1", "X-Request-ID", "my-id", "Traceparent", "00-"+trace+"-b7ad6b7169203331-01")
 
-	checkHeaders(t, "the response", resp.Header, headerValues{"X-Request-ID": "my-id"})
+	nodetest.CheckHeaders(t, "the response", resp.Header, headerValues{"X-Request-ID": "my-id"})
 	checkReceived(t, resp, headerValues{"X-Request-ID": "my-id", "X-Forwarded-For": "127.0.0.1"})
 	received := nodetest.Received(t, resp)
 	if want := "/a/b?q=1"; received.URI != want { // the route strips /open
@@ -49,7 +49,7 @@ func TestProblemResponses(t *testing.T) {
 	harness.Request(t, "POST", node.URL("/health"), "").CheckProblem(t, 405, "method-not-allowed")
 	resp := harness.Request(t, "DELETE", node.URL("/open/x"), "")
 	resp.CheckProblem(t, 405, "method-not-allowed")
-	checkHeaders(t, "the 405", resp.Header, headerValues{"Allow": "GET, HEAD, POST"})
+	nodetest.CheckHeaders(t, "the 405", resp.Header, headerValues{"Allow": "GET, HEAD, POST"})
 
 	node.Get("/users/1").CheckProblem(t, 401, "token-missing")
 	getAs("Basic YTpi").CheckProblem(t, 401, "token-missing")
@@ -146,8 +146,8 @@ routes:
 
 	for _, remaining := range []string{"2", "1", "0"} {
 		resp := node.Get("/users/1", "Authorization", bearer)
-		checkStatus(t, "within the burst", resp, 200)
-		checkHeaders(t, "within the burst", resp.Header, headerValues{"X-RateLimit-Remaining": remaining})
+		resp.CheckStatus(t, "within the burst", 200)
+		nodetest.CheckHeaders(t, "within the burst", resp.Header, headerValues{"X-RateLimit-Remaining": remaining})
 	}
 
 	resp := node.Get("/users/1", "Authorization", bearer)
@@ -156,7 +156,7 @@ routes:
 	if len(retryAfter) != len("86400") {
 		t.Errorf("Retry-After is %q, want about a day in seconds", retryAfter)
 	}
-	checkHeaders(t, "the 429", resp.Header, headerValues{
+	nodetest.CheckHeaders(t, "the 429", resp.Header, headerValues{
 		"RateLimit-Policy":  `"user-day";q=3;w=259200`, // the burst refills in three days
 		"RateLimit":         `"user-day";r=0;t=` + retryAfter,
 		"X-RateLimit-Limit": "3",
@@ -178,14 +178,14 @@ routes:
 	const address = "203.0.113.1"
 
 	for range 10 {
-		checkStatus(t, "no token, within the burst", node.Get("/users/1", "X-Forwarded-For", address), 401)
+		node.Get("/users/1", "X-Forwarded-For", address).CheckStatus(t, "no token, within the burst", 401)
 	}
 	for range 10 {
-		checkStatus(t, "no token, above the burst", node.Get("/users/1", "X-Forwarded-For", address), 429)
+		node.Get("/users/1", "X-Forwarded-For", address).CheckStatus(t, "no token, above the burst", 429)
 	}
 
 	resp := node.Get("/users/1", "X-Forwarded-For", address, "Authorization", "Bearer "+harness.Token(t, "alice"))
-	checkStatus(t, "a user behind the same address", resp, 200)
+	resp.CheckStatus(t, "a user behind the same address", 200)
 }
 
 // The headers of a bucket that all clients share would show a stranger how busy the gateway is.
@@ -231,24 +231,24 @@ func TestCORSAllowsOnlyTheListedOrigin(t *testing.T) {
 		"Access-Control-Allow-Credentials": "true",
 		"Vary":                             "Origin",
 	}
-	checkHeaders(t, "a 200", node.Get("/open/x", "Origin", own).Header, allowed)
-	checkHeaders(t, "a 401", node.Get("/users/x", "Origin", own).Header, allowed)
-	checkHeaders(t, "a 502", node.Get("/dead", "Origin", own).Header, allowed)
+	nodetest.CheckHeaders(t, "a 200", node.Get("/open/x", "Origin", own).Header, allowed)
+	nodetest.CheckHeaders(t, "a 401", node.Get("/users/x", "Origin", own).Header, allowed)
+	nodetest.CheckHeaders(t, "a 502", node.Get("/dead", "Origin", own).Header, allowed)
 
 	denied := headerValues{"Access-Control-Allow-Origin": "", "Access-Control-Allow-Credentials": "", "Vary": "Origin"}
-	checkHeaders(t, "another origin", node.Get("/open/x", "Origin", foreign).Header, denied)
-	checkHeaders(t, "no origin", node.Get("/open/x").Header, denied)
+	nodetest.CheckHeaders(t, "another origin", node.Get("/open/x", "Origin", foreign).Header, denied)
+	nodetest.CheckHeaders(t, "no origin", node.Get("/open/x").Header, denied)
 
 	// The gateway responds to preflights itself.
 	preflight := func(origin string) http.Header {
 		return harness.Request(t, "OPTIONS", node.URL("/users/x"), "",
 			"Origin", origin, "Access-Control-Request-Method", "PUT").Header
 	}
-	checkHeaders(t, "a preflight", preflight(own), headerValues{
+	nodetest.CheckHeaders(t, "a preflight", preflight(own), headerValues{
 		"Access-Control-Allow-Origin": own,
 		"Access-Control-Max-Age":      "600",
 	})
-	checkHeaders(t, "a preflight of another origin", preflight(foreign), headerValues{
+	nodetest.CheckHeaders(t, "a preflight of another origin", preflight(foreign), headerValues{
 		"Access-Control-Allow-Origin":      "",
 		"Access-Control-Allow-Credentials": "",
 		"Vary":                             "Origin, Access-Control-Request-Method, Access-Control-Request-Headers",
@@ -274,7 +274,7 @@ func TestBuiltinEndpointsAreOnTheDataPortByDefault(t *testing.T) {
 			t.Helper()
 			resp := node.For(t).Get(path)
 
-			checkStatus(t, path, resp, 200)
+			resp.CheckStatus(t, path, 200)
 			if got := resp.Header.Get("Content-Type"); !strings.HasPrefix(got, contentType) {
 				t.Errorf("got Content-Type %s, want %s", got, contentType)
 			}
@@ -299,7 +299,7 @@ func TestErrorPages(t *testing.T) {
 	node, _ := nodetest.Start(t, nodetest.BasicRoutes)
 
 	resp := node.Get("/nowhere", "Accept", "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8")
-	checkStatus(t, "a browser", resp, 404)
+	resp.CheckStatus(t, "a browser", 404)
 	isPage := strings.HasPrefix(resp.Header.Get("Content-Type"), "text/html")
 	if !isPage || !strings.Contains(resp.Body, resp.Header.Get("X-Request-Id")) {
 		t.Errorf("got %d %v and %s, want a page with the request ID", resp.Status, resp.Header, resp.Body)

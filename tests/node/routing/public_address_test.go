@@ -99,7 +99,10 @@ cors: {allow_origins: ["https://*.example.com", "http://*.localhost:3000"], allo
 
 	for _, allowed := range []string{"https://a.example.com", "https://pr-7.a.example.com", "http://a.localhost:3000"} {
 		resp := node.Get("/health", "Origin", allowed)
-		checkHeaders(t, allowed, resp.Header, headerValues{"Access-Control-Allow-Origin": allowed, "Vary": "Origin"})
+		nodetest.CheckHeaders(t, allowed, resp.Header, headerValues{
+			"Access-Control-Allow-Origin": allowed,
+			"Vary":                        "Origin",
+		})
 	}
 
 	for _, denied := range []string{
@@ -115,7 +118,7 @@ cors: {allow_origins: ["https://*.example.com", "http://*.localhost:3000"], allo
 		"null",
 	} {
 		resp := node.Get("/health", "Origin", denied)
-		checkHeaders(t, denied, resp.Header, headerValues{"Access-Control-Allow-Origin": "", "Vary": "Origin"})
+		nodetest.CheckHeaders(t, denied, resp.Header, headerValues{"Access-Control-Allow-Origin": "", "Vary": "Origin"})
 	}
 }
 

@@ -34,8 +34,8 @@ routes:
 
 			resp := harness.RequestRaw(t, node.Addr, strings.Join(lines, "\r\n")+"\r\n\r\n")
 
-			checkStatus(t, request, resp, wantStatus)
-			checkHeaders(t, request, resp.Header, headerValues{"Location": wantLocation})
+			resp.CheckStatus(t, request, wantStatus)
+			nodetest.CheckHeaders(t, request, resp.Header, headerValues{"Location": wantLocation})
 		})
 	}
 	const browser, prefix = "Accept: text/html,*/*;q=0.8", "X-Forwarded-Prefix: /p"

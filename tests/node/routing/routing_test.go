@@ -113,13 +113,15 @@ routes:
 
 	resp := node.Get("/x/1", "X-Tenant", "red", "Accept-Encoding", "br")
 	checkReceived(t, resp, headerValues{"X-Tenant": "blue", "Accept-Encoding": ""})
-	checkHeaders(t, "the upstream's response", resp.Header, want)
+	nodetest.CheckHeaders(t, "the upstream's response", resp.Header, want)
 
 	resp = node.Get("/x/1", "X-Tenant", "red", "Accept-Encoding", "br")
-	checkStatus(t, "the second request", resp, 429)
-	checkHeaders(t, "the gateway's own response", resp.Header, want)
+	resp.CheckStatus(t, "the second request", 429)
+	nodetest.CheckHeaders(t, "the gateway's own response", resp.Header, want)
 
-	checkHeaders(t, "a built-in endpoint", node.Get("/health").Header, headerValues{"Strict-Transport-Security": ""})
+	nodetest.CheckHeaders(t, "a built-in endpoint", node.Get("/health").Header, headerValues{
+		"Strict-Transport-Security": "",
+	})
 }
 
 // The test's client has the address 127.0.0.1.
@@ -141,7 +143,7 @@ routes:
 		"/not-denied":  200,
 		"/both":        403,
 	} {
-		checkStatus(t, path, node.Get(path), want)
+		node.Get(path).CheckStatus(t, path, want)
 	}
 
 	// A client cannot claim another address.
@@ -157,8 +159,8 @@ func TestDenyAppliesToTheClientBehindATrustedProxy(t *testing.T) {
 	node, _ := nodetest.Start(t, `routes: [{path: "/x", upstream: "${UPSTREAM}", deny: ["203.0.113.0/24"]}]`,
 		`trusted_proxies: ["127.0.0.1"]`)
 
-	checkStatus(t, "a denied client", node.Get("/x", "X-Forwarded-For", "203.0.113.9"), 403)
-	checkStatus(t, "another client", node.Get("/x", "X-Forwarded-For", "198.51.100.9"), 200)
+	node.Get("/x", "X-Forwarded-For", "203.0.113.9").CheckStatus(t, "a denied client", 403)
+	node.Get("/x", "X-Forwarded-For", "198.51.100.9").CheckStatus(t, "another client", 200)
 }
 
 // A route's CORS policy replaces the global one. A preflight gets that of the route for the method that it asks for.
@@ -206,7 +208,7 @@ routes:
 
 		resp := harness.Request(t, method, node.URL(test.path), "", headers...)
 
-		checkHeaders(t, fmt.Sprintf("%s %s %q", method, test.path, headers), resp.Header, headerValues{
+		nodetest.CheckHeaders(t, fmt.Sprintf("%s %s %q", method, test.path, headers), resp.Header, headerValues{
 			"Access-Control-Allow-Origin": test.wantOrigin,
 			"Access-Control-Max-Age":      test.wantMaxAge,
 		})
@@ -225,7 +227,7 @@ routes:
 `)
 	post := func(rest string, want int) {
 		t.Helper()
-		checkStatus(t, rest, harness.RequestRaw(t, node.Addr, "POST /x/1 HTTP/1.1\r\nHost: a\r\n"+rest), want)
+		harness.RequestRaw(t, node.Addr, "POST /x/1 HTTP/1.1\r\nHost: a\r\n"+rest).CheckStatus(t, rest, want)
 	}
 
 	post("Content-Length: 11\r\n\r\n12345678901", 413)
@@ -321,7 +323,7 @@ routes:
 	// Alice meets none of the rules of the base routes.
 	for _, path := range []string{"/allow", "/deny", "/require", "/issuers", "/service"} {
 		resp := node.Get(path, "X-Beta", "1", "Authorization", "Bearer "+harness.Token(t, "alice"))
-		checkStatus(t, path, resp, http.StatusForbidden)
+		resp.CheckStatus(t, path, http.StatusForbidden)
 	}
 	if got := upstream.Count(); got != 0 {
 		t.Errorf("the upstream received %d requests", got)

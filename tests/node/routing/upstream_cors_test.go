@@ -31,8 +31,8 @@ func TestUpstreamDoesItsOwnCORS(t *testing.T) {
 			if resp.Status != 200 || resp.Body != wantBody {
 				t.Errorf("the preflight got %d and %q, want 200 and %q", resp.Status, resp.Body, wantBody)
 			}
-			checkHeaders(t, "the preflight", resp.Header, headerValues{"Access-Control-Allow-Origin": origin})
-			checkStatus(t, "a GET without a token", node.Get("/api/a", "Origin", origin), 401)
+			nodetest.CheckHeaders(t, "the preflight", resp.Header, headerValues{"Access-Control-Allow-Origin": origin})
+			node.Get("/api/a", "Origin", origin).CheckStatus(t, "a GET without a token", 401)
 		})
 	}
 

@@ -73,7 +73,7 @@ routes:
 	if want := "p{ip}{word} ${ip} 127.0.0.1"; resp.Body != want {
 		t.Errorf("got the body %q, want %q", resp.Body, want)
 	}
-	checkHeaders(t, "the response", resp.Header, headerValues{"X-A": "p{ip}{word}", "X-B": "p{ip}{word}"})
+	nodetest.CheckHeaders(t, "the response", resp.Header, headerValues{"X-A": "p{ip}{word}", "X-B": "p{ip}{word}"})
 }
 
 // Values are escaped for the content type. A response with a value that is not in its URL must not be stored.
@@ -91,7 +91,7 @@ routes:
 		if resp.Body != wantBody {
 			t.Errorf("%s: got the body %s, want %s", path, resp.Body, wantBody)
 		}
-		checkHeaders(t, path, resp.Header, wantHeaders)
+		nodetest.CheckHeaders(t, path, resp.Header, wantHeaders)
 	}
 
 	f("/text", `<"`, headerValues{"Content-Type": "text/plain; charset=utf-8", "Cache-Control": ""})

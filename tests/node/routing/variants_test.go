@@ -34,7 +34,7 @@ routes:
 	f := func(path, canary string, want int) {
 		t.Helper()
 		resp := node.Get(path, "X-Canary", canary, "Authorization", nodetest.BasicAuth("ann", "wrong"))
-		checkStatus(t, path+" with X-Canary: "+canary, resp, want)
+		resp.CheckStatus(t, path+" with X-Canary: "+canary, want)
 	}
 
 	// Both routes together have three failed logins.
@@ -126,7 +126,7 @@ routes:
 	for _, test := range tests {
 		token := nodetest.TokenWith(t, map[string]any{"scope": test.scope, "team": test.team})
 		resp := node.Get("/a?beta=1", "Authorization", token, "X-Forwarded-For", test.address)
-		checkStatus(t, test.name, resp, test.want)
+		resp.CheckStatus(t, test.name, test.want)
 	}
 }
 
@@ -145,10 +145,10 @@ routes:
   - {path: /a, headers: {Authorization: "Bearer *"}, auth_required: true, forward_auth: off}
 `)
 
-	checkStatus(t, "a valid session", node.Get("/a", "Cookie", "session=ann"), 200)
-	checkStatus(t, "an invalid session", node.Get("/a", "Cookie", "session=eve"), 401)
-	checkStatus(t, "a valid token", node.Get("/a", "Authorization", nodetest.TokenWith(t, nil)), 200)
-	checkStatus(t, "an invalid token", node.Get("/a", "Authorization", "Bearer x.y.z"), 401)
+	node.Get("/a", "Cookie", "session=ann").CheckStatus(t, "a valid session", 200)
+	node.Get("/a", "Cookie", "session=eve").CheckStatus(t, "an invalid session", 401)
+	node.Get("/a", "Authorization", nodetest.TokenWith(t, nil)).CheckStatus(t, "a valid token", 200)
+	node.Get("/a", "Authorization", "Bearer x.y.z").CheckStatus(t, "an invalid token", 401)
 }
 
 // A secret in a condition is the usual way to admit only a CDN. Wherever a route has a secret, it must appear neither
