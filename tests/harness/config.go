@@ -14,27 +14,25 @@ import (
 // Secret signs the tokens of [Config]. It is strong enough for production.
 const Secret = "a-secret-that-only-the-tests-use-0123456"
 
-// Config is the configuration of a node. Empty fields have a default that suits tests.
+// Config is the configuration of a node. Sections has what the test is about, as a user would write it. The other
+// fields connect the node to its surroundings. Empty fields have a default that suits tests.
 type Config struct {
-	Port         int      // of the data port; 0: a free one
-	AdminPort    int      // 0: a free one, if Port is 0 too
-	Server       string   // more keys of the server section, as in `drain_delay_ms: 0`
-	Token        string   // of the admin port; empty: the port is read-only
-	Secret       string   // signs JWTs; empty: Secret
-	JWT          string   // keys of the jwt section, instead of the secret
-	Redis        string   // address; empty: limits are local
-	RedisTimeout int      // in ms; 0: a second, so that a busy machine does not switch to local limits
-	RedisMore    string   // more keys of the redis section, as in `db: 1`
-	Bind         string   // gossip address; empty: a cluster of one
-	Advertise    string   // gossip address that other nodes use, if it is not Bind
-	Join         string   // gossip addresses of other nodes, separated by commas
-	NoClusterKey bool     // leaves gossip unencrypted
-	Global       string   // keys of the global rate limit
-	Otel         string   // address of a trace collector, which receives every trace
-	Routes       []string // the keys of each route
-	More         string   // further sections, as YAML
-	Upstream     string   // URL that ${UPSTREAM} stands for in Sections
-	Sections     string   // routes and any further sections, as in the file
+	Port         int    // of the data port; 0: a free one
+	AdminPort    int    // 0: a free one, if Port is 0 too
+	Server       string // more keys of the server section, as in `drain_delay_ms: 0`
+	Token        string // of the admin port; empty: the port is read-only
+	Secret       string // signs JWTs; empty: Secret
+	JWT          string // keys of the jwt section, instead of the secret
+	Redis        string // address; empty: limits are local
+	RedisTimeout int    // in ms; 0: a second, so that a busy machine does not switch to local limits
+	RedisMore    string // more keys of the redis section, as in `db: 1`
+	Bind         string // gossip address; empty: a cluster of one
+	Advertise    string // gossip address that other nodes use, if it is not Bind
+	Join         string // gossip addresses of other nodes, separated by commas
+	NoClusterKey bool   // leaves gossip unencrypted
+	Otel         string // address of a trace collector, which receives every trace
+	Upstream     string // URL that ${UPSTREAM} stands for in Sections
+	Sections     string // routes and any further sections, as in the file
 }
 
 // WithFreePorts returns c with a data port and an admin port that are known in advance and survive a restart.
@@ -73,32 +71,17 @@ func (c Config) YAML() string {
 	if c.Otel != "" {
 		add(`otel: {endpoint: %q, sample_ratio: 1}`, c.Otel)
 	}
-	if c.Global != "" {
-		add(`global_rate_limit: {%s}`, c.Global)
-	}
-	if c.More != "" {
-		add(`%s`, c.More)
-	}
 
+	sections := strings.TrimSpace(c.Sections)
 	if c.Upstream != "" {
-		c.Sections = strings.ReplaceAll(c.Sections, "${UPSTREAM}", c.Upstream)
+		sections = strings.ReplaceAll(sections, "${UPSTREAM}", c.Upstream)
 	}
-	if c.Sections != "" {
-		add(`%s`, strings.TrimSpace(c.Sections))
-	}
-
-	if !routesKey.MatchString(c.Sections) {
-		add(`routes:`)
-	}
-	for _, route := range c.Routes {
-		add(`  - {%s}`, route)
-	}
+	add(`%s`, sections)
 	return QuotasAtNoon(b.String())
 }
 
 var (
 	zoneAtNoon = fmt.Sprintf("Etc/GMT%+d", time.Now().UTC().Hour()-12)
-	routesKey  = regexp.MustCompile(`(?m)^routes:`)
 	quotaKey   = regexp.MustCompile(`\bquota: (\d+|unlimited), [^}]*`)
 )
 
