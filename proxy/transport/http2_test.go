@@ -206,7 +206,11 @@ func TestResetStreamKeepsClientOnConnection(t *testing.T) {
 	}
 
 	// Closing a body before its end resets the stream.
-	transport.RoundTrip(t.Context(), get("/stream"), new(fasthttp.Response)).Body.Close()
+	stream := transport.RoundTrip(t.Context(), get("/stream"), new(fasthttp.Response))
+	if stream.Body == nil {
+		t.Fatalf("got %+v, want a streamed body", stream)
+	}
+	stream.Body.Close()
 	if got := countClients(); got != 1 {
 		t.Errorf("after a reset, %d clients count, want 1", got)
 	}
