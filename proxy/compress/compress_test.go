@@ -77,7 +77,8 @@ func TestTagsAreRestored(t *testing.T) {
 	f("If-Range", `"v1+gzip"`, `"v1+gzip"`)
 }
 
-// Only text of at least minSize bytes is compressed, and only if no header depends on its exact bytes.
+// A body is compressed if it has a compressible type and at least minSize bytes, is no range, and no header depends on
+// its exact bytes.
 func TestWhatIsCompressed(t *testing.T) {
 	t.Parallel()
 	compressor := New(prometheus.NewRegistry(), maxStreams*encoderBytes)
