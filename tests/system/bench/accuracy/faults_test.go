@@ -65,6 +65,7 @@ func (bed *testbed) loseRedis(path string) {
 func outageExperiments() []experiment {
 	const quota = 600
 	const allowance = quota * 5 / 100 // what all nodes together may admit of a caller without Redis
+	const retryAfter = 5              // seconds, while a quota cannot be checked
 	const monthly = `
 routes:
   - path: "/quota"
@@ -88,7 +89,7 @@ routes:
 
 				admitted := bed.send(quota, "/quota", "ann", allNodes...)
 				bed.addCount("admitted without Redis", admitted, within(size, allowance))
-				bed.addRejection("/quota", "ann", "quota-unavailable", exactly(5))
+				bed.addRejection("/quota", "ann", "quota-unavailable", exactly(retryAfter))
 			},
 		},
 		{
@@ -111,7 +112,7 @@ routes:
 
 				admitted := bed.send(quota, "/quota", "known", allNodes...)
 				bed.addCount("admitted of a caller with 300 left", admitted, within(allowance-size, allowance))
-				bed.addRejection("/quota", "known", "quota-unavailable", exactly(5))
+				bed.addRejection("/quota", "known", "quota-unavailable", exactly(retryAfter))
 
 				admitted = bed.send(30, "/quota", "used up", nodeA)
 				bed.addCount("admitted of a quota that the node knows to be used up", admitted, exactly(0))
@@ -122,7 +123,7 @@ routes:
 
 				admitted = bed.send(30, "/closed", "new", allNodes...)
 				bed.addCount("admitted with `on_redis_down: closed`", admitted, exactly(0))
-				bed.addRejection("/closed", "new", "quota-unavailable", exactly(5))
+				bed.addRejection("/closed", "new", "quota-unavailable", exactly(retryAfter))
 			},
 		},
 		{
