@@ -37,7 +37,6 @@ func TestRandomFaults(t *testing.T) {
 			}
 			var repairs []func()
 			for range *steps {
-
 				// Of ten steps, about three are faults, two are repairs, one is a race, and the rest are changes.
 				switch dice := random.IntN(10); {
 				case dice < 3 && len(repairs) < maxFaults:

@@ -30,16 +30,15 @@ func startPaidAPI(t *testing.T, keyBy string) *paidAPI {
 	node := harness.Start(t, harness.Config{
 		Token: adminToken,
 		Redis: redis.Addr,
-		Sections: `
+		Sections: fmt.Sprintf(`
 plans: {default: [], pro: [], enterprise: []}
 routes:
   - path: /a
     respond: {}
     auth_required: true
     rate_limit:
-      {name: calls, key_by: "` + keyBy + `", quota: 5, per: month,
-       by_plan: {pro: 100, enterprise: unlimited}, strict: true}
-`,
+      {name: calls, key_by: %q, quota: 5, per: month, by_plan: {pro: 100, enterprise: unlimited}, strict: true}
+`, keyBy),
 	}.YAML())
 	node.Token = adminToken
 	harness.WaitForRedis(t, node)
