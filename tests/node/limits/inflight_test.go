@@ -80,7 +80,7 @@ routes:
 	node.Get("/slow").CheckStatus(t, "the fourth request of a client", 200)
 }
 
-// A try that is short because the configuration says so counts against the backend, however long timeout_ms is.
+// A backend that misses try_timeout_ms has failed, even if the request itself has time left.
 func TestShortTryTimeoutOpensTheBreaker(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, `
