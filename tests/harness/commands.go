@@ -10,7 +10,8 @@ import (
 var codeBlock = regexp.MustCompile("(?ms)^ *```([^\n]*)\n(.*?)^ *```$")
 
 // CommandBlocks returns the blocks of shell commands in a section of a Markdown file, or in the whole file if section
-// is empty. Blocks with a language, such as yaml, contain no commands.
+// is empty. Blocks with a language, such as yaml, contain no commands. A section must have some, or a test that runs
+// them would check nothing.
 func CommandBlocks(tb testing.TB, file, section string) []string {
 	tb.Helper()
 	raw, err := os.ReadFile(file)
@@ -32,6 +33,10 @@ func CommandBlocks(tb testing.TB, file, section string) []string {
 		if match[1] == "" {
 			blocks = append(blocks, match[2])
 		}
+	}
+
+	if section != "" && len(blocks) == 0 {
+		tb.Fatalf("the section %q of %s has no commands", section, file)
 	}
 	return blocks
 }
