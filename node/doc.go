@@ -5,4 +5,6 @@
 //
 // Connections, circuit breakers, rate limits and the cluster live as long as the node. Everything that the
 // configuration defines is compiled into a snapshot, which a reload replaces.
+//
+// Most of its tests see a node from outside: tests/node has one node, and tests/integration has clusters.
 package node

@@ -1,4 +1,6 @@
 // Package deadline has helpers for contexts and time.
+//
+// Its tests are those of its users, such as node/server.
 package deadline
 
 import (

@@ -10,6 +10,8 @@
 //
 // Iterating over a request header makes fasthttp parse its cookies in place. That drops cookies it considers malformed,
 // such as JSON, and needs 80 bytes for each. Use this package's [Fields] and [Add] instead of fasthttp's All and Add.
+//
+// Most of its tests send requests through a node, in tests/node/routing and tests/node/access.
 package header
 
 import (

@@ -11,6 +11,8 @@
 //
 // With a timeout of 5 s, a client needs 26 kbit/s on average, and can pause for up to a minute. The trade-off is that a
 // client that stops reading for good is also noticed only after up to a minute.
+//
+// Its tests are those of its users: proxy/h2, node/server and tests/node/virtual.
 package minrate
 
 import "time"

@@ -1,5 +1,7 @@
 // Package panics turns a panic into a log line and an error. Every goroutine that runs code for a request uses it,
 // because a panic that nobody recovers crashes the process, and with it the requests of all other clients.
+//
+// Its tests are those of its users, such as node/pipeline.
 package panics
 
 import (

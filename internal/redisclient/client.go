@@ -1,5 +1,7 @@
 // Package redisclient connects a node to the Redis that all nodes share. The limiter keeps its buckets there, and other
 // parts of the gateway keep [Values].
+//
+// Its tests with real servers, Sentinel and Redis Cluster are in tests/integration.
 package redisclient
 
 import (

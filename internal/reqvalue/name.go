@@ -3,6 +3,8 @@
 //
 // There are no conditions and no functions; use middleware for those. This package only parses names and escapes
 // values. Package pipeline implements the [Source] that reads them from a request.
+//
+// Its tests with requests are in tests/node/routing.
 package reqvalue
 
 import (

@@ -6,6 +6,8 @@
 //
 // A path names a value in the file, as in routes[3].rate_limit.rps. A section is a YAML mapping that is decoded into a
 // struct. Struct tags give keys further properties; see [Key].
+//
+// Package node/config tests it further, with the real configuration.
 package strictyaml
 
 import (

@@ -4,6 +4,8 @@
 // message can be twelve times as large as it was on the wire. It has no setting for either, so this package limits how
 // much it may read. The price is that a client's certificates must fit into about 13 kB, and that a client with a long
 // chain cannot resume its sessions.
+//
+// Its tests are in tests/node/protocols.
 package tlslimit
 
 import (

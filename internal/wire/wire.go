@@ -3,6 +3,8 @@
 // A message begins with its version. The nodes of a cluster can run different releases, so a later version only adds to
 // the format: fields at the end of an element, and elements of new kinds. Readers ignore what they do not know. An
 // incompatible format must be gossiped under a new key of the shared state instead, which older releases do not read.
+//
+// Its tests are those of its users, such as cluster and proxy/breaker.
 package wire
 
 import (

@@ -55,4 +55,6 @@
 // failures can be lost. Apart from these reports, Redis is the source of truth, and nodes never write back what they
 // have read. So a refund that Redis has not received acts only on its node and only until Redis is back, and a Redis
 // that loses its data lifts all lockouts.
+//
+// Its tests with whole nodes are in tests/integration and tests/node/virtual.
 package lockout

@@ -66,4 +66,6 @@
 //     parts of a slow body would wait in the write buffer. Test: TestBodyOfKnownLengthIsNotHeldBack.
 //   - When it resets a request after the response, fasthttp first closes the user values, in the order in which they
 //     were set. [TrimAfterResponse] frees large headers then. Test: TestOneAddressHoldsLittleMemory.
+//
+// Most of its tests need a whole gateway. They are in tests/node/protocols and tests/node/virtual.
 package server

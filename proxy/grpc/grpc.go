@@ -1,6 +1,8 @@
 // Package grpc has what a proxy must know about gRPC and gRPC-Web: content types, statuses, timeouts and the framing of
 // messages. It works only on headers and bytes, and does no I/O. See PROTOCOL-HTTP2.md and PROTOCOL-WEB.md in
 // github.com/grpc/grpc.
+//
+// Most of its tests are in tests/node/protocols.
 package grpc
 
 import (

@@ -23,4 +23,6 @@
 //
 // Routes with the same address share its limits and its health, so they must agree on those settings. Polling DNS
 // ignores the TTL of records, but no request waits for a lookup once a name has an address.
+//
+// Most of its tests forward requests. They are in package proxy and in tests/resilience.
 package pool

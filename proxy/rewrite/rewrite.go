@@ -1,6 +1,8 @@
 // Package rewrite changes headers and paths on their way through the proxy: the header rules of a route, strip_prefix,
 // and the hop-by-hop headers, redirects and cookies of responses. It works only on headers and strings, and does no
 // I/O.
+//
+// Its tests are in package proxy and in tests/node/routing.
 package rewrite
 
 import (

@@ -6,6 +6,8 @@
 // answers with a 2xx status, the request passes, and the answer can name the user. A 5xx status means that the service
 // does not work, and the request is rejected. Any other answer is sent to the client. The gateway always fails closed,
 // unless it has a usable cached answer.
+//
+// Most of its tests are in tests/node/access.
 package forwardauth
 
 import (

@@ -16,4 +16,6 @@
 //
 // A quota is also refunded if the gateway answers an admitted request with an error, and has not sent it to an
 // upstream.
+//
+// Most of its tests are in tests/node/limits, tests/node/virtual and, for clusters, tests/integration.
 package limits

@@ -7,6 +7,8 @@
 //
 // Bodies are read lazily: a body that no handler asks for is streamed as on any other route. Copying the request costs
 // one allocated RequestCtx. It is never reused, so a handler that outlives its request cannot touch another request.
+//
+// Most of its tests are in node/gateway, where they use it as a program would.
 package middleware
 
 import (

@@ -7,6 +7,8 @@
 //
 // The package autocert of golang.org/x/crypto is not enough: with it, several nodes can renew a certificate at the same
 // time, and its errors do not say why a challenge failed.
+//
+// Its tests with a node are in tests/node/protocols, and those with Pebble in tests/system/interop/protocols.
 package acme
 
 import (

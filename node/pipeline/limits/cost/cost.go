@@ -3,6 +3,8 @@
 //
 // A client must not be able to make a request cheaper, for example by disconnecting before the cost is reported. So a
 // missing cost is unknown instead of 0, and the tokens of a language model are then estimated.
+//
+// Its tests are in tests/node/limits and tests/node/virtual.
 package cost
 
 import (
