@@ -1,6 +1,7 @@
 package protocols
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -28,19 +29,13 @@ routes:
 // into the client's share of the buffers is refused.
 func TestBufferedRequestsReachTheUpstreamWithALength(t *testing.T) {
 	t.Parallel()
-	node, upstream := nodetest.Start(t, bufferRoutes, bufferMemory)
-
 	type received struct {
 		body          string
 		contentLength int64
 	}
-	requests := make(chan received, 1)
-	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		requests <- received{body: string(body), contentLength: r.ContentLength}
-	})
 
 	const noLength = -1
+	const budget = "server.max_buffered_bytes is 1200000"
 	tests := []struct {
 		path        string
 		size        int
@@ -48,14 +43,15 @@ func TestBufferedRequestsReachTheUpstreamWithALength(t *testing.T) {
 
 		wantStatus int
 		wantLength int64 // at the upstream
+		wantLog    string
 	}{
 		{path: "/buffer", size: 100, wantStatus: 200, wantLength: 100},
 		{path: "/buffer", size: 8000, wantStatus: 200, wantLength: 8000},
 		{path: "/buffer", size: 9000, wantStatus: 200, wantLength: 9000}, // above the 8 KiB that all routes buffer
 		{path: "/buffer", size: clientShare - 1, wantStatus: 200, wantLength: clientShare - 1},
 		{path: "/buffer", size: clientShare, sendsLength: true, wantStatus: 200, wantLength: clientShare},
-		{path: "/buffer", size: clientShare + 1, sendsLength: true, wantStatus: 413},
-		{path: "/buffer", size: clientShare + 1, wantStatus: 413},
+		{path: "/buffer", size: clientShare + 1, sendsLength: true, wantStatus: 413, wantLog: budget},
+		{path: "/buffer", size: clientShare + 1, wantStatus: 413, wantLog: budget},
 		{path: "/limited", size: 100_000, wantStatus: 200, wantLength: 100_000},
 		{path: "/limited", size: 100_001, wantStatus: 413},
 		{path: "/retried", size: 9000, wantStatus: 200, wantLength: 9000},
@@ -65,6 +61,16 @@ func TestBufferedRequestsReachTheUpstreamWithALength(t *testing.T) {
 	for _, test := range tests {
 		for protocol, client := range clients {
 			t.Run(testutil.CaseName(protocol, test.path, test.size, test.sendsLength), func(t *testing.T) {
+				t.Parallel()
+
+				// Each case has its own node, because a request may still hold its buffer after its response.
+				node, upstream := nodetest.Start(t, bufferRoutes, bufferMemory)
+				requests := make(chan received, 1)
+				upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
+					body, _ := io.ReadAll(r.Body)
+					requests <- received{body: string(body), contentLength: r.ContentLength}
+				})
+
 				body := strings.Repeat("0123456789", test.size)[:test.size]
 				req, _ := http.NewRequestWithContext(t.Context(), "POST", node.URL(test.path), strings.NewReader(body))
 				if !test.sendsLength {
@@ -76,6 +82,9 @@ func TestBufferedRequestsReachTheUpstreamWithALength(t *testing.T) {
 					t.Fatal(err)
 				}
 				_ = resp.Body.Close()
+
+				// The node logs a request when it has ended, so nothing reaches the upstream later.
+				nodetest.WaitForLog(t, node, fmt.Sprintf(`"status":%d`, resp.StatusCode), test.wantLog)
 
 				var got, want received // both stay empty if the request is refused
 				if len(requests) > 0 {
@@ -94,11 +103,6 @@ func TestBufferedRequestsReachTheUpstreamWithALength(t *testing.T) {
 			})
 		}
 	}
-
-	if len(requests) > 0 {
-		t.Error("the upstream got a request that was refused")
-	}
-	nodetest.WaitForLog(t, node, `"status":413`, "server.max_buffered_bytes is 1200000")
 }
 
 // A body that would fit at another time gets a 503, which invites a retry, instead of a 413.
