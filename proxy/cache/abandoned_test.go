@@ -50,6 +50,7 @@ func TestLastClientStaysUntilItsFetchHasEnded(t *testing.T) {
 		waiterTook := giveUpAfter(2 * time.Second)
 		synctest.Wait()
 
+		// The leader may leave, because the waiter is still there. The waiter is the last client, and must stay.
 		if leaderTook != time.Second || waiterTook != connectTimeout {
 			t.Errorf("the leader left after %s and the waiter after %s, want 1s and %s",
 				leaderTook, waiterTook, connectTimeout)

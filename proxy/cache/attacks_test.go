@@ -18,7 +18,7 @@ import (
 )
 
 // Whatever an attacker's requests for another variant yield, visitors must still get their stale response when the
-// upstream is down.
+// upstream is down. The Origin header selects a variant.
 func TestNobodyKeepsAResponseOutOfTheCache(t *testing.T) {
 	t.Parallel()
 	for _, cacheControl := range []string{"public, max-age=0, stale-if-error=3600", "max-age=5"} {
@@ -88,6 +88,7 @@ Cookie: a={"b":1}
 Accept-Language: EN
 Accept-Language: fr`)
 
+	// Languages also get their canonical form: lower case, and no spaces.
 	received := &upstream.requests[0].Header
 	if got, want := string(received.Peek("Accept-Language")), "de,it,en,fr"; got != want {
 		t.Errorf("the upstream got Accept-Language: %s, want %s", got, want)
@@ -143,6 +144,8 @@ func (e endOfBody) Read([]byte) (int, error) {
 	return 0, io.EOF
 }
 
+// While a body without a lifetime is arriving, the cache forwards other requests without storing their responses, for
+// up to a minute (hitForPassTime). An attacker who disconnects in the body must not leave that marker behind.
 func TestDisconnectDuringABodyDoesNotMarkTheURLAsUncacheable(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -151,7 +154,7 @@ func TestDisconnectDuringABodyDoesNotMarkTheURLAsUncacheable(t *testing.T) {
 
 		attacker := send(t, proxy, "GET /")
 		attacker.closeBody()
-		time.Sleep(40 * time.Second) // the aborted fetch ends after 30 s
+		time.Sleep(40 * time.Second) // after the 30 s of the aborted fetch, but within that minute
 
 		visitor := send(t, proxy, "GET /")
 		body := visitor.readBody()
@@ -183,6 +186,8 @@ func TestFetchOfABodyWithoutLengthIsAbortedWhenItsClientGetsA304(t *testing.T) {
 	})
 }
 
+// The body has no Content-Length, so the first request shows only at its end that it is too large. Later clients must
+// not wait 30 s for a leader's body to find that out again.
 func TestNobodyWaitsAgainForABodyThatWasTooLarge(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -228,7 +233,7 @@ func TestRevalidatedResponsesStayPersonal(t *testing.T) {
 				proxy := newStaleIfErrorGateway(respondOK(public, `ETag: "a"`, test.storedVary))
 				defer proxy.cache.Close()
 				send(t, proxy, "GET /", "Authorization: ann")
-				time.Sleep(time.Minute)
+				time.Sleep(time.Minute) // the response becomes stale
 
 				ann := send(t, proxy, "GET /", "Authorization: ann",
 					upstreamSends("304 Not Modified", public, test.headerOf304))
@@ -253,7 +258,7 @@ func TestUsersRevalidateAPublicResponseWithoutAddingTheirHeaders(t *testing.T) {
 		proxy := newStaleIfErrorGateway(respondOK("Cache-Control: public, max-age=60", `ETag: "a"`))
 		defer proxy.cache.Close()
 		send(t, proxy, "GET /")
-		time.Sleep(time.Minute)
+		time.Sleep(time.Minute) // the response becomes stale
 
 		send(t, proxy, "GET /", "Cookie: ann", upstreamSends("304 Not Modified", "X-Account: ann"))
 		bob := send(t, proxy, "GET /", "Cookie: bob")
@@ -358,7 +363,7 @@ func TestHangIsNoticedWhenClientsGiveUp(t *testing.T) {
 				proxy := newStaleIfErrorGateway(respondOrHang("Cache-Control: public, max-age=1"))
 				defer proxy.cache.Close()
 				send(t, proxy, "GET /")
-				time.Sleep(time.Second)
+				time.Sleep(time.Second) // the response becomes stale
 
 				hanging := start(t, proxy, "GET /", cookieThatHangs)
 				time.Sleep(test.givesUpAfter)
@@ -397,6 +402,7 @@ func TestPurgedResponseReplacesNoError(t *testing.T) {
 		})
 	}
 
+	// Requests are collapsed only for a response that had a lifetime.
 	f("forwarded requests", "Cache-Control: public, max-age=0, stale-if-error=3600")
 	f("collapsed requests", "Cache-Control: public, max-age=1")
 }

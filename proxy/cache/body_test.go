@@ -170,7 +170,7 @@ func TestStreamedBodyIsSharedOnlyIfItCanBeStored(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				upstream := test.upstream
-				proxy := newGateway(4*MiB, upstream.forward)
+				proxy := newGateway(4*MiB, upstream.forward) // would store up to 128 KiB, so maxBody decides
 				proxy.policy.MaxBody = test.maxBody
 
 				// The leader reads the start of the body, and then stalls.
@@ -214,6 +214,7 @@ func TestStreamedBodyIsSharedOnlyIfItCanBeStored(t *testing.T) {
 
 func TestDisconnectEndsTheReadOfASilentBodyAndAbortsTheFetch(t *testing.T) {
 	t.Parallel()
+	// The client reads a cacheable body through the cache, and a private one directly from the upstream.
 	for _, cacheControl := range []string{"max-age=60", "private"} {
 		t.Run(cacheControl, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -348,7 +349,8 @@ func TestBodiesThatAreBeingReceivedUseAnEighthOfTheMemory(t *testing.T) {
 	})
 }
 
-// No client reads the body that is fetched for a conditional request, or for a revalidation in the background.
+// No client reads the body that is fetched for a conditional request, or for a revalidation in the background. The
+// cache must still receive it to its end, and close it.
 func TestCacheReceivesBodiesThatNoClientReads(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -390,14 +392,15 @@ func TestCacheReceivesBodiesThatNoClientReads(t *testing.T) {
 		}
 
 		// The next revalidation yields a body that is of no use to anybody. It is closed like the others.
-		isPrivate.Store(true)
+		isPrivate.Store(true) // at 160 s; the response has been stale since 140 s
 		time.Sleep(40 * time.Second)
 		sendAndSettle(t, proxy, "GET /")
 		upstream.expectBodiesClosed(t)
 	})
 }
 
-// Each write to a client has a time limit. With one large write, a slow client would miss it.
+// Each write to a client has a time limit. With one large write, a slow client would miss it. So a body above 64 KiB
+// (maxWhole) is written in parts of 32 KiB (partSize).
 func TestLargeBodiesAreWrittenInParts(t *testing.T) {
 	t.Parallel()
 	proxy := newGateway(8*MiB, streamAtOnce("max-age=60", 200*KiB))

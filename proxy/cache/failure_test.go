@@ -55,10 +55,10 @@ func TestStaleResponsesEndWhenTheUpstreamResponds(t *testing.T) {
 		defer proxy.cache.Close()
 		send(t, proxy, "GET /", "Authorization: a")
 		time.Sleep(time.Second)
-		send(t, proxy, "GET /", "Authorization: a", "Hang: 1")
+		send(t, proxy, "GET /", "Authorization: a", "Hang: 1") // marks the upstream as failing for as long as it hangs
 
 		stale := 0
-		for range 200 {
+		for range 200 { // 200 s, longer than those two minutes
 			if send(t, proxy, "GET /", "Authorization: revoked", upstreamSends("401 Unauthorized")).status() == 200 {
 				stale++
 			}
@@ -78,7 +78,7 @@ func TestErrorOfAClientDoesNotMarkTheUpstreamAsFailing(t *testing.T) {
 		version := "old"
 		proxy := newGateway(1*MiB, func(r *fasthttp.Request, resp *fasthttp.Response) error {
 			if len(r.Header.Peek("X-Busy")) > 0 {
-				time.Sleep(10 * time.Second) // waits for a connection
+				time.Sleep(10 * time.Second) // waits for a connection, longer than minFailureTime (1 s)
 				return errOfClient
 			}
 			resp.Header.Set("Cache-Control", "max-age=1, stale-if-error=3600")
@@ -87,7 +87,7 @@ func TestErrorOfAClientDoesNotMarkTheUpstreamAsFailing(t *testing.T) {
 		})
 		defer proxy.cache.Close()
 		sendAndSettle(t, proxy, "GET /")
-		time.Sleep(2 * time.Second)
+		time.Sleep(2 * time.Second) // the old response becomes stale
 		version = "new"
 
 		if busy := send(t, proxy, "GET /", "X-Busy: 1"); !errors.Is(busy.err, errOfClient) {
@@ -100,14 +100,14 @@ func TestErrorOfAClientDoesNotMarkTheUpstreamAsFailing(t *testing.T) {
 	})
 }
 
-// The requests of one user time out, and another user gets a 403. Neither may get the response that is stored for
-// guests, so there is nothing to wait for.
+// The requests of one user time out after 30 s, and another user gets a 403. No response can be shared, so after the
+// first round, the second user must not wait for the first one's request any more.
 func TestUsersWithErrorsAreCollapsedOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		proxy := newStaleIfErrorGateway(respondOrHang())
 		defer proxy.cache.Close()
-		send(t, proxy, "GET /")
+		send(t, proxy, "GET /") // a guest; the response has no lifetime, and is not stored
 		waitBehindHangingUser := func() time.Duration {
 			hanging := start(t, proxy, "GET /", cookieThatHangs)
 			defer hanging.wait()
@@ -132,7 +132,7 @@ func TestHangOfABusyResponseIsNoticed(t *testing.T) {
 		var hangs atomic.Bool
 		proxy := newStaleIfErrorGateway(func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 			if hangs.Load() {
-				time.Sleep(55 * time.Second)
+				time.Sleep(55 * time.Second) // outlasts all visitors, the last of whom leaves at 49 s
 				return errors.New("timed out")
 			}
 			resp.Header.Set("Cache-Control", "max-age=1")
@@ -142,7 +142,8 @@ func TestHangOfABusyResponseIsNoticed(t *testing.T) {
 		send(t, proxy, "GET /")
 		time.Sleep(time.Second)
 
-		// One visitor comes each second, and gives up after 10 s.
+		// One visitor comes each second, and gives up after 10 s. From 5 s on (minDisconnectTime), that counts as a
+		// failure of the upstream.
 		hangs.Store(true)
 		var visitors []*client
 		for range 40 {
@@ -167,7 +168,7 @@ func TestCacheableErrorReplacesAnExpiredResponse(t *testing.T) {
 		proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=1", "Vary: Accept-Language"))
 		defer proxy.cache.Close()
 		send(t, proxy, "GET /")
-		time.Sleep(2 * time.Hour) // stale responses are allowed for one
+		time.Sleep(2 * time.Hour) // the gateway allows stale responses for one hour
 
 		misses := 0
 		for range 100 {
@@ -243,7 +244,8 @@ func TestVisitorsTryTogetherAfterTheErrorStatusOfOneClient(t *testing.T) {
 }
 
 // The upstream sends its header early, as streaming renderers do, but then hangs for a while and closes the connection.
-// Only the first client, who already has that header, goes without the stale response.
+// Only the first client, who already has that header, goes without the stale response. The hangs are none, one below
+// the MaxWait of a minute, and one above it.
 func TestStaleResponseReplacesAnUpstreamThatFailsInTheBody(t *testing.T) {
 	t.Parallel()
 	for _, hang := range []time.Duration{0, 50 * time.Second, 5 * time.Minute} {
@@ -289,9 +291,10 @@ func TestQuickErrorHidesNoHang(t *testing.T) {
 		proxy := newStaleIfErrorGateway(respondOrHang("Cache-Control: public, max-age=1"))
 		defer proxy.cache.Close()
 		send(t, proxy, "GET /")
-		time.Sleep(time.Second)
+		time.Sleep(time.Second)                           // the response becomes stale
 		sendAndSettle(t, proxy, "GET /", cookieThatHangs) // its timeout marks the upstream as failing
 
+		// The Origin selects a variant that is not stored, so these requests reach the upstream.
 		for _, rejection := range []string{"400 Bad Request", "400 Bad Request\nCache-Control: public, max-age=60"} {
 			sendAndSettle(t, proxy, "GET /", "Cookie: bad", "Origin: https://evil.example", upstreamSends(rejection))
 		}
@@ -337,7 +340,7 @@ func TestNobodyWaitsForAFailingUpstream(t *testing.T) {
 		proxy := newStaleIfErrorGateway(respondOrHang("Cache-Control: public, max-age=1"))
 		defer proxy.cache.Close()
 		send(t, proxy, "GET /")
-		time.Sleep(time.Second)
+		time.Sleep(time.Second) // the response becomes stale
 
 		proxy.isUpstreamFailing = true
 		visitor := send(t, proxy, "GET /", cookieThatHangs)

@@ -63,8 +63,9 @@ func TestRequestDuringAnAbortStartsANewFetch(t *testing.T) {
 		defer proxy.cache.Close()
 		requests := delayUpstream(proxy, time.Second)
 		send(t, proxy, "GET /")
-		time.Sleep(5 * time.Second)
+		time.Sleep(5 * time.Second) // the response becomes stale
 
+		// All three clients of a fetch leave, and the next one arrives while the cache aborts it.
 		var next *client
 		proxy.abort = sync.OnceFunc(func() { next = start(t, proxy, "GET /") })
 		clients := startMany(t, proxy, 3, "GET /")
@@ -239,13 +240,13 @@ func TestNobodyWaitsForAHangingUpstreamAfterItsFirstTimeout(t *testing.T) {
 		})
 		defer proxy.cache.Close()
 		send(t, proxy, "GET /")
-		time.Sleep(100 * time.Second)
+		time.Sleep(100 * time.Second) // the response becomes stale
 
 		// The first clients wait for one timeout together, and then get the stale response.
 		if got, want := waitForAll(startMany(t, proxy, 100, "GET /")), (outcomes{stale: 100}); got != want {
 			t.Errorf("got %+v, want %+v", got, want)
 		}
-		expectRequests(t, &requests, 2)
+		expectRequests(t, &requests, 2) // the first one, and one for the 100 clients
 
 		// For the next 55 s, clients get it at once, while one probe at a time asks the upstream.
 		for range 550 {
@@ -292,7 +293,7 @@ func TestWaiterStopsWaitingAfterMaxWait(t *testing.T) {
 				proxy.policy.StaleIfError = test.staleIfError
 				defer proxy.cache.Close()
 				send(t, proxy, "GET /")
-				time.Sleep(5 * time.Second)
+				time.Sleep(5 * time.Second) // the response becomes stale
 
 				leader := start(t, proxy, "GET /")
 				waiter := send(t, proxy, "GET /")
@@ -345,7 +346,7 @@ func TestFailedRequestsRemoveNothing(t *testing.T) {
 		proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=1"))
 		defer proxy.cache.Close()
 		send(t, proxy, "GET /")
-		time.Sleep(5 * time.Second)
+		time.Sleep(5 * time.Second) // the response becomes stale
 
 		if rejected := send(t, proxy, "GET /", upstreamSends("431 Too Large")); rejected.status() != 431 {
 			t.Errorf("got status %d, want 431", rejected.status())
@@ -403,7 +404,7 @@ func TestPanicInFetchIsAnError(t *testing.T) {
 	f("before the response", func(*fasthttp.Response) error { panic("before the response") })
 	f("in the body", func(resp *fasthttp.Response) error {
 		resp.Header.Set("Cache-Control", "max-age=60")
-		resp.SetBodyStream(panicReader{}, 100_000)
+		resp.SetBodyStream(panicReader{}, 100_000) // below MaxBody, so the fetch reads it
 		return nil
 	})
 }

@@ -123,6 +123,7 @@ func (n *testNode) takeSent() [][]byte {
 // passes it to receive.
 func (n *testNode) post(path string) []byte {
 	send(n.cluster.t, n.gateway, "POST "+path)
+	// Invalidations are sent in a batch after invalidationPause, which is 100 ms.
 	advance(100 * time.Millisecond)
 	return n.takeSent()[0]
 }
@@ -206,6 +207,8 @@ func TestPurgesNameTheirNode(t *testing.T) {
 	})
 }
 
+// Purges do not expire, not even after the 24 hours (senderTTL) for which nodes gossip a sender's sequence number. The
+// receiver applies the purge itself, and need not flush its cache: item 2 stays.
 func TestPurgeArrivesAfterALongPartition(t *testing.T) {
 	t.Parallel()
 	for _, partition := range []time.Duration{6 * time.Minute, 20 * time.Hour, 72 * time.Hour} {
@@ -252,7 +255,8 @@ func TestStartingNodeSkipsEarlierPurges(t *testing.T) {
 	})
 }
 
-// By its timestamp, the purge happened before the receiver started, and nodes skip such purges.
+// By its timestamp, the purge happened before the receiver started, and nodes skip such purges. But the receiver then
+// misses its sequence number, and flushes its cache.
 func TestPurgeFromANodeWithAWrongClockIsApplied(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -444,6 +448,7 @@ func TestOrdinaryOperationMarksNothingAsStale(t *testing.T) {
 		})
 	}
 
+	// In the first two cases, a message is a second late. A node waits for 3 s (reorderTime).
 	f("messages are reordered", func(_ *testCluster, sender, receiver *testNode) {
 		first := sender.post("/a")
 		second := sender.post("/b")
@@ -480,7 +485,7 @@ func TestOrdinaryOperationMarksNothingAsStale(t *testing.T) {
 	})
 	f("a sender is idle for days", func(_ *testCluster, sender, receiver *testNode) {
 		receiver.receive(sender.post("/a"))
-		for range 72 {
+		for range 72 { // hours; nodes forget a silent sender after 48 (twice senderTTL)
 			advance(time.Hour)
 			sender.syncFrom(receiver)
 			receiver.syncFrom(sender)
@@ -493,6 +498,7 @@ func TestOrdinaryOperationMarksNothingAsStale(t *testing.T) {
 // The response may have changed, so not even stale-while-revalidate lets it be served before its revalidation.
 func TestResponseThatIsMarkedAsStaleOnlyReplacesErrors(t *testing.T) {
 	t.Parallel()
+	// The gateway's policy has no StaleIfError, so only the upstream's stale-if-error allows a stale response.
 	tests := []struct {
 		directives       string
 		wantStaleOnError bool
@@ -587,16 +593,16 @@ func TestCloseSendsQueuedInvalidations(t *testing.T) {
 
 // No message causes a panic. If a node accepts one, its own state is still acceptable to others.
 func FuzzMerge(f *testing.F) {
-	f.Add([]byte("\x01\x01\x07\x02\x100123456789abcdef"))
-	f.Add([]byte("\x01\x02\x03\x07\x02\x01\x03\x08\x01\x00"))
-	f.Add([]byte("\x01\x01\x07\x02\x0101"))
+	f.Add([]byte("\x01\x01\x07\x02\x100123456789abcdef"))     // one invalidation
+	f.Add([]byte("\x01\x02\x03\x07\x02\x01\x03\x08\x01\x00")) // the state for anti-entropy
+	f.Add([]byte("\x01\x01\x07\x02\x0101"))                   // an invalidation whose URL ID is too short
 
 	f.Fuzz(func(t *testing.T, message []byte) {
 		synctest.Test(t, func(t *testing.T) {
 			_, node, peer := startTwoNodes(t)
 
 			if err := node.cache.Merge(message); err == nil {
-				advance(time.Minute)
+				advance(time.Minute) // runs the timers for missing messages, which take 3 s
 				peer.syncFrom(node)
 			}
 		})

@@ -31,7 +31,7 @@ const (
 type forwardFunc = func(*fasthttp.Request, *fasthttp.Response) error
 
 // newStaleIfErrorGateway returns a gateway with a cache of 1 MiB. When the upstream fails, its policy allows responses
-// that have been stale for up to an hour.
+// that have been stale for up to an hour. That applies only to responses that had a lifetime.
 func newStaleIfErrorGateway(upstream forwardFunc) *gateway {
 	proxy := newGateway(1*MiB, upstream)
 	proxy.policy.StaleIfError = time.Hour
@@ -231,7 +231,8 @@ func upstreamSends(lines ...string) string {
 	return "Respond: " + strings.ReplaceAll(strings.Join(lines, "\n"), "\n", "|")
 }
 
-// cookieThatHangs is the request header that makes the upstream of [respondOrHang] hang.
+// cookieThatHangs is the request header that makes the upstream of [respondOrHang] hang. Like any cookie, it counts as
+// credentials, so its request shares only public responses.
 const cookieThatHangs = "Cookie: hang"
 
 // respondOrHang is like [respondOK], but requests with cookieThatHangs fail with a timeout after 30 s.

@@ -25,7 +25,7 @@ func (f *firstByte) Write(b []byte) (int, error) {
 }
 
 // A large body is accounted for only while clients receive it. A slow client that gets something else, such as one byte
-// of it, must not keep the whole body in memory.
+// of it, must not keep the whole body in memory. A body is large above 64 KiB (maxWhole).
 func TestSlowClientsKeepNoUncountedBodies(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -120,7 +120,7 @@ func TestStaleBodiesAreBoundedToo(t *testing.T) {
 		slow := useUpMemoryForSending(t, proxy)
 
 		// The response becomes stale, and the upstream fails.
-		time.Sleep(15 * time.Minute)
+		time.Sleep(15 * time.Minute) // it was fresh for 10
 		proxy.forward = func(*fasthttp.Request, *fasthttp.Response) error {
 			time.Sleep(time.Second)
 			return errors.New("connection refused")

@@ -12,7 +12,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-// The fields of a 304 are added to the stored ones, so an upstream could grow a header without end.
+// The fields of a 304 are added to the stored ones, so an upstream could grow a header without end. A stored header may
+// have 1,000 fields and 256 KiB (maxMergedHeader), so the fields of one 304 fit, and those of two do not.
 func TestRevalidationsDoNotGrowAHeaderWithoutEnd(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -101,7 +102,7 @@ func TestStaleResponseLeavesNoFetchWithoutAdmission(t *testing.T) {
 					return proxy.cache.Fetch(t.Context(), req, &resp).Outcome
 				}
 				get()
-				time.Sleep(time.Minute)
+				time.Sleep(time.Minute) // the stored response becomes stale
 
 				outcome := get()
 				synctest.Wait()

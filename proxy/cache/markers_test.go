@@ -49,7 +49,7 @@ func TestUncacheableResponseRemovesTheStoredOne(t *testing.T) {
 				proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=5"))
 				defer proxy.cache.Close()
 				sendAndSettle(t, proxy, "GET /")
-				time.Sleep(2 * time.Minute)
+				time.Sleep(2 * time.Minute) // the response becomes stale
 
 				sendAndSettle(t, proxy, test.request, upstreamSends(test.response))
 
@@ -72,7 +72,7 @@ func TestDeletedResponseIsNotRevalidatedLater(t *testing.T) {
 
 		// The first request gets the stale 200, and its revalidation in the background finds the 410.
 		for i, want := range []int{200, 410, 410} {
-			time.Sleep(2 * time.Minute)
+			time.Sleep(2 * time.Minute) // longer than max-age, and than the minute of hit-for-pass
 			user := sendAndSettle(t, proxy, "GET /", "Cookie: a=b", upstreamSends("410 Gone"))
 			if user.status() != want {
 				t.Errorf("request %d: got status %d, want %d", i, user.status(), want)
@@ -82,7 +82,8 @@ func TestDeletedResponseIsNotRevalidatedLater(t *testing.T) {
 }
 
 // An attacker gets a cacheable response whose Vary differs from the stored one's. When the upstream is down, a visitor
-// must still get the good response, and not the attacker's.
+// must still get the good response, and not the attacker's. The cache itself adds Accept-Encoding to the Vary of a
+// compressed response, and Origin unless all origins are allowed.
 func TestNobodyHidesAResponse(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -124,7 +125,7 @@ func TestNobodyHidesAResponse(t *testing.T) {
 				proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=60", "X-Good: yes", test.goodHeader))
 				defer proxy.cache.Close()
 				sendAndSettle(t, proxy, visit)
-				time.Sleep(time.Minute)
+				time.Sleep(time.Minute) // the good response becomes stale
 
 				sendAndSettle(t, proxy, test.attack, upstreamSends(test.attackersStatus, "Cache-Control: max-age=600"))
 
@@ -175,7 +176,8 @@ func TestLongListsBypassTheCache(t *testing.T) {
 	f("Cookie", cache.Miss) // its commas do not make it a list
 }
 
-// The upstream has dropped User-Agent from its Vary, and nobody asks for the first variant again.
+// The upstream has dropped User-Agent from its Vary, and nobody asks for the first variant again. The cache must expect
+// the newer Vary, and collapse requests that differ only in User-Agent.
 func TestOldVariantDoesNotEndCollapsing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -208,7 +210,7 @@ func TestOtherResponsesDoNotKeepADeletedResponse(t *testing.T) {
 
 		// The first visitor gets the stale 200, and its revalidation in the background finds the 404.
 		for i, want := range []int{200, 404, 404} {
-			time.Sleep(2 * time.Minute)
+			time.Sleep(2 * time.Minute) // longer than max-age, and than the minute of hit-for-pass
 			if got := sendAndSettle(t, proxy, "GET /", upstreamSends("404 Not Found")).status(); got != want {
 				t.Errorf("visitor %d got status %d, want %d", i, got, want)
 			}
@@ -218,13 +220,14 @@ func TestOtherResponsesDoNotKeepADeletedResponse(t *testing.T) {
 	})
 }
 
+// If two stored responses match a request, the older one wins, unless it is past any stale use by more than a minute.
 func TestExpiredVariantHidesNoResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=60"))
 		defer proxy.cache.Close()
 		sendAndSettle(t, proxy, "GET /")
-		time.Sleep(2 * time.Hour)
+		time.Sleep(2 * time.Hour) // it was fresh for a minute, and of use on errors for an hour
 
 		// The body of this variant is not compressed, so it suits all clients.
 		sendAndSettle(t, proxy, "GET /", "Accept-Encoding: gzip")
@@ -291,6 +294,7 @@ func TestHitForPassKeepsItsReason(t *testing.T) {
 		wantDetail     string
 	}{
 		{
+			// The gateway sets X-Real-IP later, so the cache cannot select a variant by it.
 			upstream:      respondOK("Cache-Control: max-age=60", "Vary: X-Real-IP"),
 			firstRequest:  "GET /",
 			secondRequest: "GET /",
@@ -320,6 +324,7 @@ func TestHitForPassKeepsItsReason(t *testing.T) {
 		{
 			upstream: func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 				resp.Header.Set("Cache-Control", "max-age=60")
+				// This gateway stores bodies of up to 32 KiB.
 				resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 1*MiB)), unknownLength)
 				return nil
 			},

@@ -263,9 +263,9 @@ func TestCacheStatusSaysWhyARequestWasForwarded(t *testing.T) {
 	f("GET /\nContent-Length: 2\n\nab", "body")
 	f("GET /\nUpgrade: websocket", "websocket")
 	f("GET /\nX-HTTP-Method: PUT", "method-override")
-	f("GET /\nA_B: 1", "header-name")
+	f("GET /\nA_B: 1", "header-name") // the upstream may read it as A-B
 	f("GET /\nIf-Match: *", "precondition")
-	f("GET /\nA: "+strings.Repeat(",", 300), "long-header")
+	f("GET /\nA: "+strings.Repeat(",", 300), "long-header") // more than maxCommas, which is 256
 	f("HEAD /", "head")
 	f("GET /\nRange: bytes=1-", "range")
 	f("GET /\nRange: bytes=0-\nIf-Range: \"a\"", "range")

@@ -15,6 +15,7 @@ import (
 
 func TestPurgeRemovesWhatItSelects(t *testing.T) {
 	t.Parallel()
+	// Each response has the tag "items", and /items/2 also has the tag "2".
 	stored := []string{"/items/1", "/items/1/parts?a=b", "/items/2", "/items", "/itemsx"}
 	tests := []struct {
 		name     string

@@ -307,6 +307,7 @@ func TestWhichStaleResponsesReplaceAnError(t *testing.T) {
 			wantCacheStatus: "gateway; fwd=stale; fwd-status=503; detail=stale-if-error",
 		},
 		{
+			// The policy's hour applies only to responses that had a lifetime.
 			name:         "no lifetime",
 			afterSeconds: 5,
 			request:      "GET /",
@@ -328,6 +329,7 @@ func TestWhichStaleResponsesReplaceAnError(t *testing.T) {
 			wantCacheStatus: "gateway; hit; ttl=-5; detail=stale-if-error",
 		},
 		{
+			// For a minute (hitForPassTime), requests for such a response are forwarded. Later, the cache fetches it.
 			name:            "no lifetime, but the upstream allows it for more than a minute",
 			cacheControl:    "stale-if-error=100",
 			afterSeconds:    70,
@@ -372,6 +374,7 @@ func TestWhichStaleResponsesReplaceAnError(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
+			// s-maxage implies proxy-revalidate (RFC 9111, section 5.2.2.10).
 			name:         "s-maxage",
 			cacheControl: "s-maxage=2",
 			afterSeconds: 5,
@@ -386,6 +389,7 @@ func TestWhichStaleResponsesReplaceAnError(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
+			// Requests with credentials get only public responses.
 			name:         "a user",
 			cacheControl: "max-age=2",
 			afterSeconds: 5,

@@ -339,6 +339,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:          cache.Hit,
 		},
 		{
+			// The cache ignores this wish: clients cannot force a request to the upstream.
 			name:          "the client wants no old response",
 			response:      okWith("Cache-Control: max-age=60"),
 			afterSeconds:  30,
@@ -564,6 +565,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 		},
 
 		{
+			// A request with credentials shares a response only if that says public or s-maxage.
 			name:         "a user before",
 			firstRequest: "GET /\nAuthorization: a",
 			response:     okWith("Cache-Control: max-age=60"),
@@ -810,7 +812,8 @@ func TestQuickErrorsAffectNobodyElse(t *testing.T) {
 				defer proxy.cache.Close()
 				send(t, proxy, "GET /")
 
-				// A response without a lifetime turns request collapsing off for a while. Try during and after that.
+				// For a minute after a response without a lifetime (hitForPassTime), requests are forwarded. Later, the
+				// cache fetches them. Try both.
 				for _, pause := range []time.Duration{0, 2 * time.Minute} {
 					time.Sleep(pause)
 					send(t, proxy, "GET /", "X-Bad: 1")

@@ -8,7 +8,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// The response to the attacker has no Vary, so it matches every request. It also outlives the visitor's response.
+// The response to the attacker has no Vary, so it matches every request. It also outlives the visitor's response. A
+// newer response takes over from one that expired more than a minute ago, but only if it has the same status.
 func TestOtherStatusDoesNotReplaceAnExpiredResponse(t *testing.T) {
 	t.Parallel()
 	for _, status := range []string{"400 Bad Request", "404 Not Found", "301 Moved Permanently"} {
@@ -21,7 +22,7 @@ func TestOtherStatusDoesNotReplaceAnExpiredResponse(t *testing.T) {
 
 				sendAndSettle(t, proxy, "GET /", "Accept-Language: xx",
 					upstreamSends(status, "Cache-Control: max-age=600"))
-				time.Sleep(3 * time.Minute)
+				time.Sleep(3 * time.Minute) // the visitor's response expired two minutes ago
 
 				if got := sendAndSettle(t, proxy, "GET /", "Accept-Language: de").status(); got != 200 {
 					t.Errorf("the visitor got status %d from an upstream that sends 200", got)
@@ -47,7 +48,7 @@ func TestReplacedResponseDoesNotReturn(t *testing.T) {
 				// A revalidation in the background stores the new response, which then expires.
 				newResponse := upstreamSends(status, "Cache-Control: s-maxage=60", "Vary: Accept-Language")
 				sendAndSettle(t, proxy, "GET /", newResponse)
-				time.Sleep(3 * time.Minute)
+				time.Sleep(3 * time.Minute) // two minutes past its end; after one, the cache looks for another match
 
 				if visitor := sendAndSettle(t, proxy, "GET /", newResponse); visitor.header("X-Old") != "" {
 					t.Errorf("after a %s, the visitor got the old response", status)
@@ -69,7 +70,7 @@ func TestNobodyMakesUsersCollapse(t *testing.T) {
 				delayUpstream(proxy, time.Second)
 				sendAndSettle(t, proxy, "GET /", "Authorization: first")
 				sendAndSettle(t, proxy, attack, upstreamSends("404 Not Found", "Cache-Control: public, max-age=5"))
-				time.Sleep(time.Minute)
+				time.Sleep(time.Minute) // the attacker's 404 expires, so the users must ask the upstream
 
 				var users []*client
 				for _, name := range []string{"ann", "bob", "cay"} {
@@ -133,7 +134,7 @@ func TestExpiredResponseDoesNotEndCollapsing(t *testing.T) {
 				defer proxy.cache.Close()
 				delayUpstream(proxy, time.Second)
 				sendAndSettle(t, proxy, "GET /", "User-Agent: once")
-				time.Sleep(24 * time.Hour)
+				time.Sleep(24 * time.Hour) // far beyond the hour for which it may be served stale
 
 				// The upstream's new response is stored, and becomes stale.
 				newResponse := upstreamSends(response, "Cache-Control: max-age=5")
