@@ -22,7 +22,7 @@ func newListener(now func() time.Time) *Group {
 	return NewGroup(Options{Self: "listener", Now: now, Members: func() []string { return nil }})
 }
 
-// openReport returns a report that a breaker is open, which is made at testStart.
+// openReport returns a report that a breaker is open. It is made at testStart, and valid for reportTTL (30 s).
 func openReport() *peerReport {
 	return &peerReport{kind: reportOpen, expires: testStart.Add(reportTTL)}
 }
@@ -75,7 +75,7 @@ func TestOrderCopiesAndPathOfMessagesDoNotMatter(t *testing.T) {
 		}
 
 		want := stateAfterRandomDelivery()
-		if len(want) < 50 {
+		if len(want) < 50 { // a report has about 45 bytes, so this asks for two
 			t.Fatalf("seed %d: the state has only %d bytes, so there is little to compare", seed, len(want))
 		}
 		for range 3 {
@@ -111,7 +111,7 @@ func TestNodeIgnoresReportsInItsOwnName(t *testing.T) {
 	t.Parallel()
 	nodeA := newTestCluster(t, "a", "b").node("a")
 	forged := openReport()
-	forged.version = 99
+	forged.version = 99 // newer than any report of the node itself
 
 	mustMerge(t, nodeA.group, encodeMessage(backend, "a", forged))
 

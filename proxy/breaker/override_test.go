@@ -10,7 +10,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// An isolated node still has an override that was replaced. It must not restore it after the new one has expired.
+// An isolated node still has an override that was replaced. It must not restore it after the new one has expired. That
+// is why the entry of the new one is kept for 24 hours (MaxOverride). The partitions end soon after the new override,
+// and shortly before the old one.
 func TestReplacedOverrideDoesNotReturn(t *testing.T) {
 	t.Parallel()
 	for _, partition := range []time.Duration{2 * time.Minute, 23 * time.Hour} {
@@ -38,7 +40,7 @@ func TestAutoEndsAnUnknownOverride(t *testing.T) {
 	nodeA, nodeB := cluster.node("a"), cluster.node("b")
 	cluster.network.Isolate("b")
 	nodeA.override(ForceOpen, time.Hour)
-	cluster.advance(time.Second)
+	cluster.advance(time.Second) // the later change wins
 
 	nodeB.cancelOverride()
 	cluster.exchangeStates(nodeA, nodeB)
@@ -116,7 +118,7 @@ func TestOverridesAreBounded(t *testing.T) {
 		return err
 	}
 
-	for i := range 1024 {
+	for i := range 1024 { // maxOverrides
 		if err := overrideAndRelease(fmt.Sprint("users:", i)); err != nil {
 			t.Fatalf("override %d: %v", i+1, err)
 		}
@@ -151,7 +153,7 @@ func TestIsOpenHoldsUntilAProbeIsLongOverdue(t *testing.T) {
 	cluster.clock.Set(node.RetryAt().Add(time.Second))
 	expectIsOpen("a probe is due", true)
 
-	cluster.clock.Advance(maxProbeDelay)
+	cluster.clock.Advance(maxProbeDelay) // a minute
 	expectIsOpen("no request has come since then", false)
 
 	node.begin()
