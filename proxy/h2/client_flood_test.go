@@ -75,6 +75,8 @@ func TestClientEndsFloods(t *testing.T) {
 				if test.wantErr != "" && (err == nil || !strings.Contains(err.Error(), test.wantErr)) {
 					t.Errorf("got %v, want the error %q", err, test.wantErr)
 				}
+				// The client must not wait for the write timeout of a minute to send its last frames. It gives up after
+				// 100 ms (maxLinger).
 				if took := time.Since(began); took > time.Second {
 					t.Errorf("the connection stayed open for %s, want at most 1s", took)
 				}
@@ -138,7 +140,7 @@ func TestClientDropsLargeInterimResponses(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		limits := testLimits
-		limits.MaxHeaderBytes = 256 << 10
+		limits.MaxHeaderBytes = 256 << 10 // so that the large response is valid
 		_, stream, server := openOnPipe(t, limits, newRequest("GET", "/"))
 		defer stream.Close()
 
@@ -183,7 +185,7 @@ func TestClientQueuesFewHeadersForAServerThatDoesNotRead(t *testing.T) {
 			stream.Close()
 		}
 
-		if queued < 100<<10 || queued > 300<<10 { // around maxUnsentHeaders
+		if queued < 100<<10 || queued > 300<<10 { // around maxUnsentHeaders, which is 256 KiB
 			t.Errorf("the connection has taken %d bytes of headers, want about 256 KiB", queued)
 		}
 		if !client.HasEnded() {
@@ -208,7 +210,7 @@ func TestClientKeepsNoHugeHeader(t *testing.T) {
 		t.Run(fmt.Sprint(test.valueBytes, " bytes"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				limits := testLimits
-				limits.MaxHeaderBytes = 256 << 10
+				limits.MaxHeaderBytes = 256 << 10 // so that both responses are valid
 				client, stream, server := openOnPipe(t, limits, newRequest("GET", "/"))
 				discardInput(server)
 

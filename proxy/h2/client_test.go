@@ -41,7 +41,7 @@ func connectToHandler(t *testing.T, handler http.HandlerFunc) *Client {
 	return NewClient(conn, testLimits)
 }
 
-// roundTrip sends a request and reads the whole response. The header includes the trailers.
+// roundTrip sends a request and reads the whole response, or fails the test. The header includes the trailers.
 func roundTrip(t *testing.T, client *Client, req *fasthttp.Request) (header *fasthttp.ResponseHeader, body string) {
 	t.Helper()
 	stream := openStream(client, req)
@@ -131,7 +131,7 @@ func TestClientStreamsManyBodiesInBothDirectionsAtOnce(t *testing.T) {
 	allOpen := make(chan struct{})
 	var transfers sync.WaitGroup
 	for range 20 {
-		data := randomBytes(random, 500_000)
+		data := randomBytes(random, 500_000) // up to several flow-control windows of 64 KiB
 		req := newRequest("PUT", "/")
 		req.SetBodyStream(bytes.NewReader(data), unknownLength)
 		stream := openStream(client, req)
@@ -328,7 +328,7 @@ func FuzzClient(f *testing.F) {
 }
 
 // The idle timeout can expire just as a request begins, and the connection can be closed to further requests before its
-// reader notices that.
+// reader notices that. The request must not fail because of it.
 func TestLateIdleTimeoutSparesAStream(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -88,7 +88,7 @@ func TestGlitchesBehindProxyCountForTheirClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		proxy := dialAsProxy(t)
-		proxy.expectStatus(bystander, "200")
+		proxy.expectStatus(bystander, "200") // in stream 1, which is closed afterwards
 
 		// The server resets these requests, because their declared body is missing.
 		for range 2 * maxGlitches {
@@ -104,6 +104,7 @@ func TestGlitchesBehindProxyCountForTheirClient(t *testing.T) {
 	})
 }
 
+// Each canceled request is a glitch, and a client may have maxGlitches of them, which is 2,000.
 func TestClientBehindProxyThatCancelsTooMuchIsBlockedForAWhile(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -119,7 +120,8 @@ func TestClientBehindProxyThatCancelsTooMuchIsBlockedForAWhile(t *testing.T) {
 	})
 }
 
-// Handlers can take a while to end. Until then, they use up the streams of their client only.
+// Handlers can take a while to end. Until then, they use up the streams of their client only. A client may have
+// maxStreams (100) running handlers.
 func TestCanceledRequestsBehindProxyCountWhileTheirHandlersRun(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -136,7 +138,8 @@ func TestCanceledRequestsBehindProxyCountWhileTheirHandlersRun(t *testing.T) {
 	})
 }
 
-// A header that is too large is truncated, and the address that the proxy has added can be in the missing part.
+// A header that is too large is truncated, and the address that the proxy has added can be in the missing part. So its
+// resets must not count for the address that is left, which more than maxGlitches would block.
 func TestLargeHeaderBehindProxyBlocksNobody(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -161,7 +164,7 @@ func TestTrailersAfterManyResetsDoNotCloseTheConnectionOfAProxy(t *testing.T) {
 		proxy := dialAsProxy(t)
 
 		// The handler responds before each request is complete, so the server resets its stream.
-		for range maxStreams {
+		for range maxStreams { // 100
 			stream := proxy.takeStream()
 			proxy.beginPost(stream, "/", "x-forwarded-for", attacker)
 			proxy.expect(stream, "200", "NO_ERROR")
@@ -193,7 +196,8 @@ func TestProtocolErrorEndsConnectionOfProxy(t *testing.T) {
 	})
 }
 
-// Go clients send a WINDOW_UPDATE for every 4 KiB that they read, so a fast download causes many frames.
+// Go clients send a WINDOW_UPDATE for every 4 KiB that they read, so a fast download causes many frames. Only an update
+// below that size (minWindowUpdate) counts as a glitch.
 func TestDownloadIsNoFlood(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -19,6 +19,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// testLimits allow a header of 16 KiB, and a minute for each timeout. Flow-control windows stay at 64 KiB.
 var testLimits = Limits{
 	MaxHeaderBytes: 16 << 10,
 	ReadTimeout:    time.Minute,

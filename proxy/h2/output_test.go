@@ -13,7 +13,7 @@ func TestLargeResponsesReuseBuffers(t *testing.T) {
 	const responses = 200
 	conn := newSendingConn(discardingConn{})
 	stream := newSendingStream(conn, 1, ampleWindow)
-	body := make([]byte, maxQueued)
+	body := make([]byte, maxQueued) // 64 KiB; above 4 KiB (maxOwnOutput), a connection borrows a buffer
 
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)

@@ -45,7 +45,7 @@ func TestResetBeforeTrailers(t *testing.T) {
 			ctx.Response.SetBodyStream(onRead(func() {
 				_ = header.SetTrailer("X-Sum")
 				header.Set("X-Sum", "1")
-				_ = stream.Close()
+				_ = stream.Close() // resets the stream
 			}), unknownLength)
 		}))
 		expectOwnHeader := func(stream uint32, user string) {

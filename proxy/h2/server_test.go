@@ -80,7 +80,7 @@ func TestConcurrentRequestsOfAllSizesArriveUnchanged(t *testing.T) {
 	}
 
 	// The sizes range from empty to several windows. Every third request has no Content-Length.
-	maxSizes := []int{2, 100, 20_000, 600_000}
+	maxSizes := []int{2, 100, 20_000, 600_000} // a frame has up to 16 KiB, and a window 64 KiB
 	var requests sync.WaitGroup
 	for i := range 40 {
 		requests.Go(func() {
@@ -131,7 +131,7 @@ func TestStandardClientUnderstandsEachKindOfResponse(t *testing.T) {
 		case "/length":
 			ctx.SetBodyString("body")
 		case "/large-header":
-			ctx.Response.Header.Set("X-Large", strings.Repeat("x", 40_000)) // needs several frames
+			ctx.Response.Header.Set("X-Large", strings.Repeat("x", 40_000)) // needs several frames of 16 KiB
 		}
 	}))
 	client := newHTTPClient(t)
@@ -212,6 +212,7 @@ func TestDrainLosesNoRequest(t *testing.T) {
 	f := func(name string, requestAndDrain func(*testing.T, *Server) *rawConn) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
+				// The request outlasts the 100 ms between the two GOAWAY frames (goAwayPause).
 				server := newServer(func(*Stream, *fasthttp.RequestCtx) { time.Sleep(time.Second) })
 				began := time.Now()
 
@@ -405,7 +406,7 @@ func TestHandlerLearnsThatAHeaderIsTooLarge(t *testing.T) {
 	conn.get(1, "/", "x-large", strings.Repeat("x", 9_000), "x-larger", strings.Repeat("y", 9_000))
 	conn.expect(1, "431")
 
-	// One value spans several frames.
+	// One value spans several frames. It stays below maxHeaderBlock (64 KiB), above which the connection would end.
 	conn.get(3, "/", "x-large", strings.Repeat("x", 60_000))
 	conn.expect(3, "431")
 
@@ -647,6 +648,7 @@ func TestAbandonedResponsesOccupyNoStreams(t *testing.T) {
 	}))
 	client := newHTTPClient(t)
 
+	// One more than a connection may have at once. Closing a body early resets its stream.
 	for i := range maxStreams + 1 {
 		resp, err := client.Get("http://" + addr)
 		if err != nil {

@@ -13,7 +13,8 @@ import (
 	"time"
 )
 
-// fillOutput fills the output buffer of a connection, so that streams must wait for room until the test calls flush.
+// fillOutput fills the output buffer of a connection, so that streams must wait for room until the test calls flush. It
+// holds maxQueued, which is 64 KiB.
 func fillOutput(c *conn) {
 	c.output = make([]byte, maxQueued)
 	c.willFlush = true
@@ -30,6 +31,7 @@ func onlyLetters(r rune) rune {
 // Only one stream is woken when the output buffer has room. Whatever happens to it, the next stream must be woken too.
 func TestWaitingStreamsAreWokenInOrder(t *testing.T) {
 	t.Parallel()
+	// The output is full. The first stream waits to send "first" or a header, and the second one to send "second".
 	sendBody := func(s *stream) { _ = s.send([]byte("first"), moreFollows, time.Minute) }
 	sendHeader := func(s *stream) { _ = s.lockForHeader() }
 	reset := func(s *stream) { s.err = net.ErrClosed }
@@ -255,6 +257,7 @@ func TestStreamDoesNotWriteForLaterOnes(t *testing.T) {
 func TestSlowClientsShareFewLargeBuffers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// 200 clients have two downloads each, and read nothing.
+		// A body has 256 KiB, more than the two large buffers that a slow client can hold.
 		body := bytes.Repeat([]byte("x"), 4*maxQueued)
 		var conns []*conn
 		var clients []net.Conn
@@ -331,6 +334,7 @@ func TestStreamsTakeTurns(t *testing.T) {
 					}()
 					time.Sleep(105 * time.Millisecond) // into the middle of a write
 
+					// Even the small body is more than a frame or a small buffer, which have 16 KiB.
 					if err := small.send(make([]byte, 20<<10), moreFollows, time.Second); err != nil {
 						t.Errorf("got %v, want the small body to be sent within a second", err)
 					}
@@ -408,7 +412,9 @@ func TestResponseNeedsAMinimumRate(t *testing.T) {
 		wantCutOffAfter time.Duration // 0 if the client gets the whole response
 	}{
 		{name: "a trickle", grantBytes: 1, every: 2 * time.Second, wantCutOffAfter: timeout},
+		// This client receives 25,000 bytes in each timeout, and 16 KiB would do.
 		{name: "40 kbit per second", grantBytes: 5000, every: time.Second},
+		// 1 MiB earns the full credit of 12 timeouts, which is 60 s.
 		{name: "pauses", grantBytes: 1 << 20, every: 30 * time.Second},
 		{name: "a stall", grantBytes: 1 << 20, every: time.Hour, wantCutOffAfter: 12 * timeout},
 	}

@@ -38,7 +38,7 @@ func TestProtocolViolationsGetTheErrorOfTheRFC(t *testing.T) {
 			}
 
 			if want == harmless {
-				conn.expectUsable(101)
+				conn.expectUsable(101) // a stream that no case uses
 			} else {
 				conn.expect(1, want)
 			}
@@ -61,7 +61,7 @@ func TestProtocolViolationsGetTheErrorOfTheRFC(t *testing.T) {
 
 	f("SETTINGS in a stream", "GOAWAY PROTOCOL_ERROR", rawFrame{kind: frameSettings, stream: 1})
 	f("SETTINGS of 3 bytes", "GOAWAY FRAME_SIZE_ERROR", rawFrame{kind: frameSettings, payload: "abc"})
-	f("100 settings", harmless, rawFrame{kind: frameSettings, payload: strings.Repeat(noPush, 100)})
+	f("100 settings", harmless, rawFrame{kind: frameSettings, payload: strings.Repeat(noPush, 100)}) // maxSettings
 	f("101 settings", "GOAWAY ENHANCE_YOUR_CALM",
 		rawFrame{kind: frameSettings, payload: strings.Repeat(noPush, 101)})
 	f("an acknowledgement with settings", "GOAWAY FRAME_SIZE_ERROR",
@@ -137,6 +137,7 @@ func TestProtocolViolationsGetTheErrorOfTheRFC(t *testing.T) {
 	f("half a field", "GOAWAY COMPRESSION_ERROR",
 		rawFrame{kind: frameHeaders, flags: flagEndHeaders, stream: 3, payload: "\x40\x05ab"})
 
+	// The block exceeds maxHeaderBlock, which is 64 KiB. The byte 0x82 is ":method: GET".
 	large := []rawFrame{{kind: frameHeaders, stream: 3, payload: "\x82"}}
 	for range maxHeaderBlock/maxFrame + 1 {
 		large = append(large, rawFrame{kind: frameContinuation, stream: 3, payload: strings.Repeat("\x82", maxFrame)})

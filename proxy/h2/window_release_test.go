@@ -32,7 +32,7 @@ func TestWindowCountsUntilTheRequestIsCleanedUp(t *testing.T) {
 
 		// The handler keeps up with an upload, so its window grows. Then the client disconnects.
 		conn.beginPost(1, "/")
-		for range 3 {
+		for range 3 { // 48 KiB; a window grows once half of its 64 KiB was read
 			conn.must(conn.WriteData(1, moreFollows, make([]byte, maxFrame)))
 			synctest.Wait()
 		}

@@ -21,14 +21,15 @@ const (
 	roundTripTime = 2 * delay
 )
 
-// limitsWithGrowingWindows returns testLimits with a new budget of windowBudget.
+// limitsWithGrowingWindows returns testLimits with a new budget of windowBudget. That is 64 MiB. A window begins at 64
+// KiB, and grows in steps of 16 times, up to 4 MiB.
 func limitsWithGrowingWindows() Limits {
 	limits := testLimits
 	limits.Windows = NewWindows(windowBudget)
 	return limits
 }
 
-// distantPipe returns the ends of a connection on which everything arrives after a delay.
+// distantPipe returns the ends of a connection on which everything arrives after 25 ms, half of roundTripTime.
 func distantPipe() (client, server net.Conn) {
 	client, nearClient := net.Pipe()
 	server, nearServer := net.Pipe()
@@ -62,7 +63,7 @@ func distantPipe() (client, server net.Conn) {
 	return client, server
 }
 
-// upload sends a body and returns the stream when the response begins.
+// upload sends a body and returns the stream when the response begins. An error fails the test.
 func upload(t *testing.T, client *Client, body []byte) *ClientStream {
 	t.Helper()
 	req := newRequest("POST", "/")
@@ -138,7 +139,7 @@ func TestWindowOfAnUnreadBodyDoesNotGrow(t *testing.T) {
 	conn := &conn{limits: limitsWithGrowingWindows()}
 	stream := conn.newStream(1)
 	stream.Client = netip.MustParseAddr(attacker)
-	stream.wasEmptied = false
+	stream.wasEmptied = false // its reader has not kept up
 
 	for range 5 {
 		stream.growWindow()
@@ -154,7 +155,7 @@ func TestOneClientGetsAQuarterOfTheMemoryForWindows(t *testing.T) {
 	conn := &conn{limits: limitsWithGrowingWindows()}
 	budget := conn.limits.Windows
 
-	// These windows would grow to 4 MiB each.
+	// These windows would grow to 4 MiB each, and a quarter of the budget is 16 MiB.
 	var streams []*stream
 	for range 1000 {
 		streams = append(streams, growFully(conn, attacker))
@@ -184,7 +185,9 @@ func (slowWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// With the initial window of 64 KiB, an upload of 2 MiB would need 32 round trips.
+// With the initial window of 64 KiB, an upload of 2 MiB would need 32 round trips. A window grows only if its reader
+// has emptied the buffer. That must be noticed even if the read that does so is not the one that sends the
+// WINDOW_UPDATE.
 func TestWindowGrowsWithReadsOfAnySize(t *testing.T) {
 	t.Parallel()
 	const maxTime = 6 * roundTripTime
