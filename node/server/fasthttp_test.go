@@ -28,7 +28,8 @@ func readResponse(t *testing.T, r *bufio.Reader, method string) *http.Response {
 	return resp
 }
 
-// The server wraps each tls.Conn in a type of its own, in which fasthttp must still see TLS.
+// The server wraps each tls.Conn in a type of its own, in which fasthttp must still see TLS. The handler then learns
+// the scheme https.
 func TestFasthttpRecognizesTLS(t *testing.T) {
 	t.Parallel()
 	serverTLS, clientTLS := selfSigned()
@@ -52,6 +53,7 @@ func TestHandlerRunsAfterTheFirstByteOfALargeBody(t *testing.T) {
 	server := startServer(t, defaultOptions)
 	conn := dial(t, server.Addr())
 
+	// A body is large above MaxBufferedBody (8 KiB). The client sends only its first byte.
 	fmt.Fprintf(conn, "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\nx", MaxBufferedBody+1)
 
 	if resp := readResponse(t, bufio.NewReader(conn), "POST"); resp.StatusCode != http.StatusOK {
@@ -69,7 +71,7 @@ func TestUnreadBodyIsSkipped(t *testing.T) {
 	conn := dial(t, server.Addr())
 	r := bufio.NewReader(conn)
 
-	body := strings.Repeat("x", 2*MaxBufferedBody)
+	body := strings.Repeat("x", 2*MaxBufferedBody) // so it is streamed, and not read before the handler runs
 	for _, path := range []string{"/first", "/second"} {
 		fmt.Fprintf(conn, "POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", path, len(body), body)
 		readResponse(t, r, "POST")
@@ -96,6 +98,7 @@ func TestResponseToInvalidHeadRequestHasNoBody(t *testing.T) {
 	}
 }
 
+// Small parts of a streamed response must not wait in fasthttp's write buffer of 20 KiB.
 func TestBodyOfKnownLengthIsNotHeldBack(t *testing.T) {
 	t.Parallel()
 	body, upstream := io.Pipe()

@@ -29,7 +29,7 @@ const (
 	http2Opening  = http2.ClientPreface + emptySettings
 )
 
-// fixedTimeouts returns timeouts that never change. Omitted ones are too long for a test to reach.
+// fixedTimeouts returns timeouts that never change. Omitted ones are 30 s, too long for a test to reach.
 func fixedTimeouts(t Timeouts) func() Timeouts {
 	return func() Timeouts {
 		return Timeouts{
@@ -173,7 +173,8 @@ func expectServed(tb testing.TB, conn net.Conn, r *bufio.Reader) {
 	_, _ = io.Copy(io.Discard, resp.Body)
 }
 
-// waitUntilParked waits until the only connection is parked, so that fasthttp holds no buffers for it.
+// waitUntilParked waits until the only connection is parked, so that fasthttp holds no buffers for it. That happens
+// once it has been idle for a second (parkAfter).
 func (s *testServer) waitUntilParked(tb testing.TB) {
 	tb.Helper()
 	testutil.Eventually(tb, "the idle connection is parked", func() bool {

@@ -40,7 +40,7 @@ func TestUnreadHTTP2ResponsesCountAsConnections(t *testing.T) {
 		got[getOverHTTP2(t, framer, stream)]++
 	}
 
-	// The test server sends 400 instead of 429. Only maxRejecting of these can be open, and the rest get a reset.
+	// The test server sends 400 instead of 429. Only maxRejecting (64) of these can be open, and the rest get a reset.
 	want := map[string]int{"200": allowed, "400": maxRejecting, "REFUSED_STREAM": requests - allowed - maxRejecting}
 	if !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)

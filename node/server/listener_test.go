@@ -14,8 +14,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// With MaxConns connections open, the next client waits until one of them is closed.
-func TestDescriptorsAreReservedForUpstreams(t *testing.T) {
+// With MaxConns connections open, the next client waits until one of them is closed. The same mechanism keeps file
+// descriptors free for upstreams.
+func TestClientAboveMaxConnsWaitsForAConnectionToClose(t *testing.T) {
 	t.Parallel()
 	port := newServer(t, func(o *Options) { o.MaxConns = func() int { return 1 } }).port()
 	_, first := connectTo(t, port)
@@ -46,7 +47,7 @@ func TestDescriptorsAreReservedForUpstreams(t *testing.T) {
 func TestRejectedConnectionsNeedNoFreeDescriptor(t *testing.T) {
 	t.Parallel()
 	server := newServer(t, func(o *Options) { o.MaxConnsPerClient = 1 })
-	server.listener.limits.total = func() int { return 1 }
+	server.listener.limits.total = func() int { return 1 } // as if the descriptors allowed only one client
 	port := server.port()
 	_, first := connectTo(t, port) // reaches both limits
 
@@ -94,9 +95,11 @@ func TestIdleConnectionsAreClosedWhenDescriptorsRunOut(t *testing.T) {
 		t.Run(protocol, func(t *testing.T) {
 			t.Parallel()
 			server := newServer(t, func(o *Options) { o.Timeouts = fixedTimeouts(Timeouts{Idle: time.Hour}) })
+			// As if the descriptors allowed no more clients.
 			server.listener.limits.total = func() int { return maxConns }
 			server.run(t)
 
+			// No connection times out within the test, so the last client is served only if the server evicts one.
 			for range maxConns + 1 {
 				requestAndStayIdle(t, server.Addr())
 			}

@@ -32,6 +32,8 @@ func TestUnreadResponseNeedsLittleMemory(t *testing.T) {
 			break
 		}
 	}
+	// The server's buffer is limited to 256 KiB (maxUnsent), and the client's adds to that. By default, the server's
+	// alone could take 4 MB.
 	if written > 1<<20 {
 		t.Errorf("the kernel stores %d bytes, want at most 1 MiB", written)
 	}
@@ -116,7 +118,7 @@ func TestCloseWaitsForASlowClient(t *testing.T) {
 	conn := testutil.Must(port.Accept())
 
 	// The response fits into the server's buffer, but not into the client's.
-	const size = 100_000
+	const size = 100_000 // the client's buffer is set to 16 KiB
 	unwrap(conn).socket.SetWriteBuffer(2 * size)
 	if _, err := conn.Write(make([]byte, size)); err != nil {
 		t.Fatal(err)
@@ -163,7 +165,8 @@ func TestDisconnectOfQueuedRequestIsNoticedAtOnce(t *testing.T) {
 }
 
 // `gateway status` tells a client that gives up from one that changes its mind by the time at which it has left. So the
-// server looks for a disconnect after each quarter of a request's age, but at least every disconnectCheckMax.
+// server looks for a disconnect after each quarter of a request's age, within the bounds of 250 ms (disconnectCheckMin)
+// and 5 s (disconnectCheckMax).
 func TestDisconnectIsNoticedSoonInProportion(t *testing.T) {
 	t.Parallel()
 	tests := []struct{ leavesAfter, wantNoticedBy time.Duration }{

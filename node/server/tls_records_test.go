@@ -80,11 +80,12 @@ func connectWithTLS(t *testing.T, config *tls.Config) tlsPipe {
 func TestTLSRecordsAreSentTogether(t *testing.T) {
 	t.Parallel()
 	forEachCipher(t, func(t *testing.T, pipe tlsPipe) {
+		// A batch holds up to 96 KiB (maxRecordBatch), which is five full records with their overhead.
 		steps := []struct{ size, wantMaxWrites int }{
 			{size: 1, wantMaxWrites: 1},
 			{size: 5000, wantMaxWrites: 1},
-			{size: 1 << 20, wantMaxWrites: 15}, // instead of at least 64
-			{size: 16<<10 + 1, wantMaxWrites: 2},
+			{size: 1 << 20, wantMaxWrites: 15},   // instead of at least 64
+			{size: 16<<10 + 1, wantMaxWrites: 2}, // with CBC's larger overhead, the first record seems to be the last
 			{size: 64 << 10, wantMaxWrites: 1},
 			{size: 1, wantMaxWrites: 1},
 		}
@@ -112,7 +113,7 @@ func TestTLSRecordsAreSentTogether(t *testing.T) {
 func TestTLSConnectionEndsWithALostBatch(t *testing.T) {
 	t.Parallel()
 	forEachCipher(t, func(t *testing.T, pipe tlsPipe) {
-		if _, err := pipe.server.Write(make([]byte, 64<<10)); !isTimeout(err) {
+		if _, err := pipe.server.Write(make([]byte, 64<<10)); !isTimeout(err) { // several records, in one batch
 			t.Errorf("a client that does not read: got %v, want a timeout", err)
 		}
 

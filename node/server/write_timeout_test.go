@@ -123,7 +123,7 @@ func TestReceivedBytesEarnABoundedPause(t *testing.T) {
 func TestEarlierDeadlineEndsAWrite(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		socket := socketToSlowClient(t, 20_000, 2*time.Second)
+		socket := socketToSlowClient(t, 20_000, 2*time.Second) // reads 40,000 of the 100,000 bytes
 		start := time.Now()
 		socket.setTimeout(socket.timeout)
 
@@ -142,7 +142,7 @@ func TestEarlierDeadlineEndsAWrite(t *testing.T) {
 func TestWriteAfterInterruptionFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		socket := socketToSlowClient(t, 5000, 20*time.Second)
+		socket := socketToSlowClient(t, 5000, 20*time.Second) // would read all 100,000 bytes, fast enough
 		start := time.Now()
 		conn := &Conn{timed: timedSocket{
 			Conn:     socket.Conn,

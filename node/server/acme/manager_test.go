@@ -21,7 +21,8 @@ import (
 
 const domain = "api.example.com"
 
-// lifetime is short, so that the tests check the certificates fewer times.
+// lifetime is how long the certificates of an [issuer] are valid. It is short, so that the tests check the certificates
+// fewer times.
 const lifetime = 3 * time.Hour
 
 // issuer is a fake certificate authority.
@@ -83,7 +84,8 @@ func (i *issuer) expectOrders(t *testing.T, want int) {
 	}
 }
 
-// startNodes starts three managers that share a store.
+// startNodes starts three managers that share a store. Each compares its certificate with the store every 10 s
+// (checkInterval), and an order takes 10 s. So all of them have a new certificate within a minute.
 func startNodes(t *testing.T, store *memory, authority *issuer) []*Manager {
 	t.Helper()
 	options := Options{Domains: []string{domain}, Values: store, Locks: store, Key: "key", Log: zerolog.Nop()}
@@ -117,7 +119,7 @@ func TestOneNodeRenewsTheCertificateForAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		authority := &issuer{}
 		nodes := startNodes(t, newMemory(), authority)
-		time.Sleep(time.Minute)
+		time.Sleep(time.Minute) // enough for an order, and for all nodes to load its result
 
 		for _, serial := range []int64{1, 2, 3} {
 			expectSerial(t, nodes, serial)
@@ -141,7 +143,8 @@ func TestNodesKeepTheirCertificateWhileTheAuthorityIsDown(t *testing.T) {
 		authority := &issuer{}
 		nodes := startNodes(t, newMemory(), authority)
 
-		// The outage begins when the renewal is due, and lasts for three hours.
+		// The outage begins just before the renewal is due, and lasts for three hours. In that time, six or seven
+		// rounds of two orders begin.
 		time.Sleep(lifetime * 2 / 3)
 		authority.setDown(true)
 		time.Sleep(3*time.Hour + time.Minute)
@@ -153,7 +156,7 @@ func TestNodesKeepTheirCertificateWhileTheAuthorityIsDown(t *testing.T) {
 		}
 
 		// One order succeeds. Its certificate has the number 1 again, because setDown has reset the count.
-		time.Sleep(time.Hour)
+		time.Sleep(time.Hour) // more than the wait of half an hour
 		expectSerial(t, nodes, 1)
 		authority.expectOrders(t, 1)
 	})
@@ -177,10 +180,10 @@ func TestStoreIsRestored(t *testing.T) {
 			store.mu.Unlock()
 			time.Sleep(time.Minute)
 
-			nodes = append(nodes, startNodes(t, store, authority)...)
+			nodes = append(nodes, startNodes(t, store, authority)...) // three new nodes
 			time.Sleep(time.Minute)
 
-			expectSerial(t, nodes, 1)
+			expectSerial(t, nodes, 1) // a second order would have the number 2
 		}
 	})
 }
