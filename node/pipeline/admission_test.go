@@ -42,7 +42,7 @@ routes: [{path: /a, respond: {}}]
 	}
 
 	// Routes get the other two thirds.
-	for i := range 8 {
+	for i := range 8 { // 12 - 4
 		if err := newRequest().admission.admit(budget.NoUpstream); err != nil {
 			t.Fatalf("request %d for a route: %v", i, err)
 		}

@@ -14,8 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
-// A body of many small chunks must not keep a CPU busy while other requests wait. The test is not parallel, because it
-// changes the number of CPUs.
+// A body of many small chunks must not keep a CPU busy while other requests wait. So it yields the CPU after each read.
+// The test is not parallel, because it changes the number of CPUs.
 func TestSmallChunksDoNotDelayOthers(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	client, conn := net.Pipe()

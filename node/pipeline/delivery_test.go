@@ -20,7 +20,7 @@ func TestClientHasGivenUpOnlyAfterWaitingForTheUpstream(t *testing.T) {
 		route.Config.TimeoutMS = ms
 		return route
 	}
-	usual := withTimeout(120_000)
+	usual := withTimeout(120_000) // any timeout that is not unlimited
 
 	tests := []struct {
 		name            string
@@ -41,7 +41,7 @@ func TestClientHasGivenUpOnlyAfterWaitingForTheUpstream(t *testing.T) {
 			wantGivenUp: true,
 		},
 		{name: "a slow answer", route: usual, status: 404, took: long},
-		{name: "type-ahead", route: usual, status: 499, took: 1250 * time.Millisecond},
+		{name: "type-ahead", route: usual, status: 499, took: 1250 * time.Millisecond}, // less than 1.5 s
 		{name: "a long poll", route: withTimeout(check.Unlimited("timeout_ms")), status: 499, took: long},
 		{name: "a caller above its limit", route: usual, status: 499, took: long, inQueue: long},
 		{name: "a slow upload", route: usual, status: 499, took: long, inBody: long},

@@ -37,7 +37,9 @@ const (
 	routeBurst = 5
 )
 
-// startLoginTest starts a gateway with the routes /limited, /blocks and /other, which all need credentials.
+// startLoginTest starts a gateway with a frozen clock and three routes, which all need credentials. /limited answers
+// five failed attempts (routeBurst) with 401, and further ones with 429. 100 of those (maxAttempts) lock the address
+// out for a second. /blocks blocks an address after five rejected credentials, and /other has no limit of its own.
 func startLoginTest(t *testing.T) *loginTest {
 	t.Helper()
 	upstream := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
@@ -141,7 +143,8 @@ func TestLargeCredentialsCountAsSeveralAttempts(t *testing.T) {
 		node.expectStatus("/limited", wrongKey, 401)
 	}
 
-	// Each of these tokens counts twice, so half as many cause the lockout.
+	// Each 8 KiB (attemptBytes) count as one more attempt. So these tokens count twice, and half as many cause the
+	// lockout.
 	largeWrongToken := bearer("x.y." + strings.Repeat("z", attemptBytes))
 	for range maxAttempts / 2 {
 		node.expectStatus("/other", bearer(testAPIKey), 200)
@@ -156,7 +159,7 @@ func TestExpiredTokensAreNoFailedAttempts(t *testing.T) {
 	t.Parallel()
 	node := startLoginTest(t)
 
-	for i := range 2 * maxAttempts {
+	for i := range 2 * maxAttempts { // as many wrong tokens would get a 429, and then a lockout
 		node.expectStatus("/limited", node.expiredToken("user "+strconv.Itoa(i)), 401)
 	}
 
@@ -206,6 +209,6 @@ func TestLockedOutClientKeepsItsLoginTokens(t *testing.T) {
 		node.expectStatus("/blocks", node.validToken("bob"), 429)
 	}
 
-	node.clock.Advance(lockoutTime)
+	node.clock.Advance(lockoutTime) // a second; /blocks gets only five new tokens an hour
 	node.expectStatus("/blocks", rightKey, 200)
 }

@@ -41,7 +41,7 @@ func TestPageHasStatusTitleAdviceAndEscapedRequestID(t *testing.T) {
 	for _, want := range []string{
 		"<h1>504</h1>",
 		UpstreamTimeout.Title,
-		"try again in a minute",
+		"try again in a minute", // the advice for any 5xx
 		"Request &lt;script&gt;",
 	} {
 		if !strings.Contains(page, want) {
@@ -50,7 +50,8 @@ func TestPageHasStatusTitleAdviceAndEscapedRequestID(t *testing.T) {
 	}
 }
 
-// A wait of more than a minute is rounded up, so that a user who obeys is not rejected again.
+// A wait of more than a minute is rounded up, so that a user who obeys is not rejected again. It is given in minutes up
+// to two hours, in hours up to two days, and then in days.
 func TestPageSaysHowLongToWait(t *testing.T) {
 	t.Parallel()
 	for wait, want := range map[time.Duration]string{

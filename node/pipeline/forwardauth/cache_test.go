@@ -46,7 +46,7 @@ func TestStaleAnswersAreUsedOnlyWhileServiceFails(t *testing.T) {
 	expectAtAge(time.Minute, revalidateAnswer)
 	expectAtAge(time.Minute, useAnswer)
 
-	expectAtAge(time.Hour, askService)
+	expectAtAge(time.Hour, askService) // beyond the 600 s of stale_if_error_s
 }
 
 // keyFor returns the key of a request with a number.
@@ -62,8 +62,9 @@ func fill(c *cache, count, headerBytes int) {
 	}
 }
 
-// All services of a node share one store. Their 32,000 answers exceed it with small headers and with the largest ones.
-// The test is not parallel, because it measures the heap of the whole process.
+// All services of a node share one store. An answer counts as 482 bytes plus its header's value, so their 32,000
+// answers exceed the store with small headers and with large ones. The heap may differ a little from that estimate. The
+// test is not parallel, because it measures the heap of the whole process.
 func TestStoreIsBounded(t *testing.T) {
 	const (
 		maxBytes          = 4 << 20
@@ -95,6 +96,8 @@ func TestFloodOfOneServiceEvictsNoAnswersOfAnother(t *testing.T) {
 	const users = 500 // a quarter of the store, but more answers than the flooded service has room for
 	fill(quiet, users, 10)
 
+	// This is 40 times what the store holds. The store must evict from the service with the most bytes, and not from
+	// the one with the most answers.
 	fill(flooded, 10_000, 3900)
 
 	for user := range users {

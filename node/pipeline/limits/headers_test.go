@@ -131,7 +131,8 @@ func TestRateLimitHeadersDescribeTheBucket(t *testing.T) {
 	}
 }
 
-// An SDK may sleep for any Retry-After, even until a quota resets next month. Up to a minute, that is fine.
+// An SDK may sleep for any Retry-After, even until a quota resets next month. Up to a minute, that is fine. Above it,
+// "X-Should-Retry: false" tells the SDK to give up.
 func TestSDKsAreToldNotToWaitLong(t *testing.T) {
 	t.Parallel()
 	for wait, want := range map[time.Duration]string{time.Minute: "", time.Minute + time.Second: "false"} {

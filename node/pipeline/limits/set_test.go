@@ -7,6 +7,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
+// Otherwise, wrong credentials could use up the CPU. The built-in limit allows failedAuthRPS (20) a second per address.
 func TestRouteWithoutLimitsStillLimitsFailedAuthentications(t *testing.T) {
 	t.Parallel()
 	set := NewSet(&config.Config{}, nil, nil)

@@ -104,6 +104,7 @@ func TestDocumentHasTheMethodsOfAllRoutesForAPath(t *testing.T) {
 
 func TestOperationsDescribeTheRulesOfTheirRoute(t *testing.T) {
 	t.Parallel()
+	// For /users/*, GET needs a token and has {rps: 5, burst: 9, key_by: user}. DELETE has a route without rules.
 	doc := generateAndDecode(t, overlappingRoutes)
 
 	// This route needs a token, and has a rate limit.
@@ -173,6 +174,8 @@ func validDocument(t *testing.T, configuration string) *openapi3.T {
 	return doc
 }
 
+// Another library must load and validate the document: with overlapping routes, without any, and with built-in
+// endpoints that are off or only for the admin port.
 func TestDocumentIsValid(t *testing.T) {
 	t.Parallel()
 	validDocument(t, overlappingRoutes)
@@ -225,7 +228,7 @@ routes:
 		}
 	}
 
-	want := "Forwarded unchanged; at most 4194304 bytes"
+	want := "Forwarded unchanged; at most 4194304 bytes" // the default of max_body_bytes, 4 MiB
 	if post.RequestBody == nil || post.RequestBody.Value.Description != want {
 		t.Errorf("its body is %+v, want %q", post.RequestBody, want)
 	}

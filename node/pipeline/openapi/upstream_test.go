@@ -253,8 +253,8 @@ routes:
 			}
 		}
 
-		expect("far", 403)
-		expect("scope", 403, "Authorization", token)
+		expect("far", 403)                           // the test's address is not in 10.0.0.0/8
+		expect("scope", 403, "Authorization", token) // the token lacks the scope
 		expect("code", 403)
 
 		expect("token", 200, "Authorization", token)
@@ -321,7 +321,9 @@ paths:
 	}
 }
 
-// An upstream's document that is broken or hostile gets a 502. Its route and other documents must keep working.
+// An upstream's document that is broken or hostile gets a 502. Its route and other documents must keep working. A
+// document may have 4 MiB (MaxBytes) and 250,000 keys and values (maxTokens), also with its aliases and references
+// expanded. It must arrive within 5 s.
 func TestBadDocumentCostsOnlyItsEntry(t *testing.T) {
 	t.Parallel()
 	billionLaughs := "a0: &a0 [a]\n" // each further line doubles the size
@@ -357,9 +359,11 @@ func TestBadDocumentCostsOnlyItsEntry(t *testing.T) {
 		{"large", serve(shop + strings.Repeat(" ", 4<<20)), "at most 4194304 bytes"},
 		{"many values", serve("[" + strings.Repeat("{},", 300_000) + "{}]"), "keys and values"},
 		{"aliases", serve(shop + billionLaughs), "aliases"},
+		// 1,000 copies of 5,000 bytes are more than 4 MiB.
 		{"long alias", serve("[&a " + strings.Repeat("a", 5000) + strings.Repeat(", *a", 1000) + "]"), "aliases"},
 		{"long tags", serve("%TAG ! long\n---" + shop), "TAG directive"},
 		{"cycle", serve(shop + "a: &a [*a]"), "aliases"},
+		// 100 copies of these items have 5 MB, and 500,000 values.
 		{"long item", serve(references + "item: {a: " + strings.Repeat("a", 50_000) + "}"), "references"},
 		{"large item", serve(references + "item: {a: [" + strings.Repeat("1,", 5000) + "]}"), "references"},
 		{name: "endless", document: endless}, // a timeout, in any words
@@ -430,7 +434,7 @@ routes:
 		readers.Wait()
 	}
 
-	readFiveTimesAtOnce(502)
+	readFiveTimesAtOnce(502) // the first fetch, of the empty document
 	clock.Advance(10 * time.Second)
 	readFiveTimesAtOnce(200)
 

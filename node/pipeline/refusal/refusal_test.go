@@ -10,6 +10,8 @@ import (
 
 var start = time.Unix(1_800_000_000, 0)
 
+// A kind is a route with an error code. Of each kind, a log samples five refusals a second, and keeps the latest five
+// (maxPerKind).
 func TestFloodIsSampledAndEvictsNoOtherKind(t *testing.T) {
 	t.Parallel()
 	var log Log
@@ -46,6 +48,7 @@ func TestFloodOnManyRoutesIsBounded(t *testing.T) {
 	t.Parallel()
 	var log Log
 
+	// Each route is a kind of its own, and all refusals are in one second. So the routes 0 to 199 are sampled.
 	sampled := 0
 	for route := range 1000 {
 		now := start.Add(time.Duration(route) * time.Nanosecond)
@@ -95,7 +98,7 @@ func TestMaskHidesSecretsAndCleansThePath(t *testing.T) {
 		{"long words stay", "/orders/42/terms-and-conditions-of-sale", "/orders/42/terms-and-conditions-of-sale"},
 		{"a token", "/hook/eyJhbGciOiJIUzI1NiJ9.e30.c2ln/x", "/hook/***/x"},
 		{"an escape sequence for terminals", "/a\x1b[2J", "/a�[2J"},
-		{"a long path", strings.Repeat("/a", 4000), strings.Repeat("/a", 64) + "…"},
+		{"a long path", strings.Repeat("/a", 4000), strings.Repeat("/a", 64) + "…"}, // cut at 128 bytes (maxFieldBytes)
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

@@ -17,14 +17,16 @@ func newTestDocuments() *documentCache {
 	return newDocumentCache(budget.New("", budget.Quarter(8000), nil), time.Now)
 }
 
-// Each load of a large document holds up to 4 MiB while it waits for its translation.
+// Each load of a large document holds up to 4 MiB while it waits for its translation. So only four of them
+// (maxLargeLoads) run at once.
 func TestReadersOfManyLargeDocumentsWaitForFourLoads(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		documents := newTestDocuments()
 		var started, served atomic.Int64
 
-		// A load first tries with a small limit, which needs no permit. These documents do not fit into it.
+		// A load first tries with a limit of 256 KiB, which needs no permit, and then with 4 MiB. These documents
+		// pretend to have 1 MiB.
 		load := func(maxBytes int) ([]byte, error) {
 			if maxBytes < 1<<20 {
 				return nil, proxy.ErrFetchTooLarge
@@ -54,6 +56,8 @@ func TestReadersOfManyLargeDocumentsWaitForFourLoads(t *testing.T) {
 	})
 }
 
+// There are only four permits for loads (maxLargeLoads). A load needs one only once its document has turned out to be
+// large, so upstreams that hang cannot use them up.
 func TestHangingUpstreamsDelayNoOtherDocument(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -119,7 +123,7 @@ func TestDocumentTakesBuffersUntilItExpires(t *testing.T) {
 			t.Errorf("got %d loads and %d used bytes, want 1 and 1500", loads, used)
 		}
 
-		time.Sleep(documentTTL + time.Second)
+		time.Sleep(documentTTL + time.Second) // 10 s, and one more
 		if used := documents.buffers.Used(); used != 0 {
 			t.Errorf("%d bytes are used after the document has expired, want 0", used)
 		}
