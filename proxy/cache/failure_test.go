@@ -184,8 +184,8 @@ func TestCacheableErrorReplacesAnExpiredResponse(t *testing.T) {
 	})
 }
 
-// Bodies that are being received share 512 KiB, an eighth of the cache. 20 streams that reserved 64 KiB each would use
-// that up for good.
+// Bodies that are being received share 512 KiB, an eighth of the cache. One without a length reserves 64 KiB
+// (minReserved), so eight endless streams would use that up for good. The cache may try to store only the first one.
 func TestEndlessStreamsLeaveMemoryForResponses(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -198,11 +198,11 @@ func TestEndlessStreamsLeaveMemoryForResponses(t *testing.T) {
 			body, stream := io.Pipe()
 			streams = append(streams, stream)
 			go func() { _, _ = io.WriteString(stream, "{}\n") }()
+			resp.Header.Set("Cache-Control", "stale-if-error=3600") // can be stored, but has no lifetime
 			resp.Header.SetContentType("application/json")
 			resp.SetBodyStream(body, unknownLength)
 			return nil
 		})
-		proxy.policy.StaleIfError = time.Hour
 		defer proxy.cache.Close()
 		var watchers []*client
 		for range 20 {
