@@ -106,6 +106,25 @@ func serve(server *Server, conn net.Conn) (ended <-chan struct{}) {
 	return done
 }
 
+// expectQueuedAtMost checks how many bytes of output wait to be written on the server's only connection.
+func expectQueuedAtMost(t *testing.T, server *Server, want int) {
+	t.Helper()
+	server.mu.Lock()
+	defer server.mu.Unlock()
+	if len(server.conns) != 1 {
+		t.Fatalf("the server has %d connections, want 1", len(server.conns))
+	}
+
+	for c := range server.conns {
+		c.mu.Lock()
+		got := len(c.output)
+		c.mu.Unlock()
+		if got > want {
+			t.Errorf("%d bytes of output are queued, want at most %d", got, want)
+		}
+	}
+}
+
 // discardInput reads and drops all that arrives on conn, in the background, so that its peer never blocks on a write.
 func discardInput(conn io.Reader) {
 	go func() { _, _ = io.Copy(io.Discard, conn) }()

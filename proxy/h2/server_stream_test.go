@@ -70,21 +70,22 @@ func TestResetBeforeTrailers(t *testing.T) {
 	})
 }
 
-// Trailers can repeat a part of the request, as the errors of gRPC do. Many large ones must not end the connection of a
-// proxy.
+// Trailers can repeat a part of the request, as the errors of gRPC do. Many large ones must neither pile up in memory,
+// nor end the connection of a proxy.
 func TestLargeTrailersWaitForClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const requests = maxStreams - 1
 		released := make(chan struct{})
-		conn := dialPipe(t, newServer(func(_ *Stream, ctx *fasthttp.RequestCtx) {
+		server := newServer(func(_ *Stream, ctx *fasthttp.RequestCtx) {
 			setTrailer := onRead(func() {
 				<-released
 				_ = ctx.Response.Header.SetTrailer("Grpc-Message")
 				ctx.Response.Header.Set("Grpc-Message", strings.Repeat("x", 32<<10))
 			})
 			ctx.Response.SetBodyStream(io.MultiReader(strings.NewReader("body"), setTrailer), unknownLength)
-		}))
+		})
+		conn := dialPipe(t, server)
 		for i := range uint32(requests) {
 			conn.get(2*i+1, "/")
 		}
@@ -94,7 +95,7 @@ func TestLargeTrailersWaitForClient(t *testing.T) {
 		close(released)
 		synctest.Wait()
 
-		// After each frame, the server checks whether too much output has queued up.
+		expectQueuedAtMost(t, server, 128<<10) // 64 KiB (maxQueued), and room for the block that has crossed that
 		conn.expectUsable(2*requests + 1)
 	})
 }

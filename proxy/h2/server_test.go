@@ -470,7 +470,7 @@ func TestStreamIsResetIfItsClientNeverOpensTheWindow(t *testing.T) {
 }
 
 // Redirects often repeat a part of the request. Many large ones at the same time wait until the client has read the
-// first. Otherwise, they would end the connection, which a proxy uses for other clients too.
+// first. They must neither pile up in memory, nor end the connection, which a proxy uses for other clients too.
 func TestLargeResponseHeadersWaitForClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -478,22 +478,24 @@ func TestLargeResponseHeadersWaitForClient(t *testing.T) {
 		const requests = maxStreams - 1
 		var arrived sync.WaitGroup
 		arrived.Add(requests)
-		conn := dialPipe(t, newServer(func(_ *Stream, ctx *fasthttp.RequestCtx) {
+		server := newServer(func(_ *Stream, ctx *fasthttp.RequestCtx) {
 			if string(ctx.Path()) == "/large" {
 				arrived.Done()
 				arrived.Wait()
 				ctx.Response.Header.Set("Location", strings.Repeat("x", 32<<10))
 			}
-		}))
+		})
+		conn := dialPipe(t, server)
 		for i := range uint32(requests) {
 			conn.get(2*i+1, "/large")
 		}
 
-		// The client reads nothing yet. After each frame, the server checks whether too much output has queued up.
+		// The client reads nothing yet. After each frame, the server checks for a client that does not read.
 		for range 20 {
 			synctest.Wait()
 			conn.must(conn.ping()) // fails if the server has closed the connection
 		}
+		expectQueuedAtMost(t, server, 128<<10) // 64 KiB (maxQueued), and room for the block that has crossed that
 
 		for range requests {
 			conn.expect(anyStream, "200")
