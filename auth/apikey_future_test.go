@@ -19,10 +19,12 @@ func TestKeyWithAnUnknownRestrictionIsRefused(t *testing.T) {
 		restricted = `{"name": "shop", "requires": {"allowed_ips": ["10.0.0.0/8"]}}`
 	)
 
+	// A change is a JSON merge patch of the key, in which null removes a member. "at" orders the changes, and
+	// "others_until" makes a change a rotation.
 	tests := []struct {
 		name        string
 		key, change string // the entries that the later release writes
-		wantErr     error
+		wantErr     error  // nil if the key is accepted
 	}{
 		{name: "unknown fields are harmless", key: `{"name": "shop", "note": "a"}`, change: `{"at": 1, "note": "b"}`},
 		{name: "restricted from the start", key: restricted, wantErr: ErrOutdated},

@@ -39,7 +39,8 @@ func newSkewedPartition(t *testing.T, skew time.Duration) *partition {
 	return nodes
 }
 
-// heal syncs the nodes. It returns a, b, and a newly joined node that gets the entries in another order.
+// heal syncs the nodes. It returns a, b, and a newly joined node that gets the entries in another order. It can be
+// called again, and adds another node each time.
 func (p *partition) heal() []*apikeys.Store {
 	joined := apikeys.New(p.network.Add(p.clock.Now), nil)
 	p.network.Sync()
@@ -144,7 +145,7 @@ func TestConcurrentUpdatesAreMergedByField(t *testing.T) {
 // The update on b happens later, although its clock shows an earlier time than the update on a.
 func TestUpdateReplacesWhatItHasSeenFromAClockThatIsAhead(t *testing.T) {
 	t.Parallel()
-	nodes := newSkewedPartition(t, time.Minute)
+	nodes := newSkewedPartition(t, time.Minute) // the clock of a is a minute ahead
 	update(t, nodes.a, "shop", apikeys.Patch{Claims: map[string]*string{"role": new("root")}})
 	nodes.network.Sync()
 
@@ -164,6 +165,7 @@ func TestConcurrentRotationDoesNotReviveALeakedSecret(t *testing.T) {
 	nodes.clock.Advance(time.Second)
 	third := rotate(t, nodes.b, "shop", nodes.clock.Now().Add(time.Hour))
 
+	// The rotation on b is the later one, so its overlap applies to the second secret too.
 	stores := nodes.heal()
 	for _, store := range stores {
 		policy := policyWithStore(t, nodes.clock, store)
@@ -179,6 +181,8 @@ func TestConcurrentRotationDoesNotReviveALeakedSecret(t *testing.T) {
 	}
 }
 
+// Both nodes rotate at the same instant, and each ends all other secrets at once. Either may win, but the two rotations
+// must not end each other's secrets.
 func TestSimultaneousRotationsLeaveOneSecret(t *testing.T) {
 	t.Parallel()
 	nodes := newPartition(t)
@@ -198,7 +202,7 @@ func TestSimultaneousRotationsLeaveOneSecret(t *testing.T) {
 // A rotation without overlap ends the old secret at once, also on a node whose clock has not reached that time yet.
 func TestRotationOnAClockThatIsAhead(t *testing.T) {
 	t.Parallel()
-	nodes := newSkewedPartition(t, time.Minute)
+	nodes := newSkewedPartition(t, time.Minute)                              // the clock of a is a minute ahead
 	second := rotate(t, nodes.a, "shop", nodes.clock.Now().Add(time.Minute)) // no overlap, by the clock of a
 	nodes.network.Sync()
 
@@ -229,12 +233,14 @@ func TestRotationEndsBothKeysWithOneName(t *testing.T) {
 	}
 }
 
-// The tombstones of old secrets expire after 400 days. That must neither revive a secret nor undo an update.
+// The entry of a secret that a rotation has replaced expires after tombstoneTime, which is 400 days. That must neither
+// revive a secret nor undo an update. The first secret stays known, because its hash is the ID of the key.
 func TestChangesOutlastTheEntriesThatExpire(t *testing.T) {
 	t.Parallel()
 	nodes := newPartition(t)
 	newlyJoined := func() *apikeys.Store { return nodes.heal()[2] }
 
+	// The key moves to the plan "free", gets an expiry and loses it again. Then it is rotated twice, without overlap.
 	soon := nodes.clock.Now().Add(time.Hour)
 	update(t, nodes.a, "shop", apikeys.Patch{Claims: map[string]*string{"plan": new("free")}, ExpiresAt: &soon})
 	update(t, nodes.a, "shop", apikeys.Patch{ExpiresAt: &time.Time{}})
@@ -246,7 +252,7 @@ func TestChangesOutlastTheEntriesThatExpire(t *testing.T) {
 	policy := policyWithStore(t, nodes.clock, newlyJoined())
 	expectAuth(t, "the second secret after 399 days", policy, second, authResult{err: ErrOutdated})
 
-	nodes.clock.Advance(2 * 24 * time.Hour)
+	nodes.clock.Advance(2 * 24 * time.Hour) // 401 days in all
 	policy = policyWithStore(t, nodes.clock, newlyJoined())
 	expectAuth(t, "the first secret", policy, nodes.first, authResult{err: ErrOutdated})
 	expectAuth(t, "the second secret, whose tombstone has expired", policy, second, authResult{err: errUnknownKey})

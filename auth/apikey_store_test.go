@@ -37,7 +37,7 @@ func TestExpiredOrDeletedStoredKeyIsRejected(t *testing.T) {
 		}
 	}
 
-	expect(shop, outcome{user: "key:shop", plan: "pro"})
+	expect(shop, outcome{user: "key:shop", plan: "pro"}) // its claim sub cannot replace the user
 	expect(trial, outcome{user: "key:trial"})
 
 	if recent, _ := store.Recent(1); !recent[0].LastUsedAt.Equal(clock.Now()) {
@@ -57,7 +57,7 @@ func TestExpiredOrDeletedStoredKeyIsRejected(t *testing.T) {
 	expect(shop, outcome{err: ErrOutdated})
 	expect(again, outcome{user: "key:shop"})
 
-	// After 30 days, the expired key "trial" is no longer listed.
+	// An expired key is listed for 30 days (expiredTime in package apikeys). After that, "trial" is gone.
 	clock.Advance(30*24*time.Hour + time.Second)
 	list, _ := store.List(t.Context(), "", "", 10)
 	if len(list) != 2 || list[0].Source != "config" || list[1].Name != "shop" {
@@ -82,6 +82,7 @@ func storeWithKeys(tb testing.TB, n int) (Policy, []Credentials) {
 	return policy, keys
 }
 
+// Only the first use of a key may allocate, and storeWithKeys has used each key once.
 func TestStoredKeysNeedNoAllocation(t *testing.T) {
 	policy, keys := storeWithKeys(t, 3000)
 
@@ -141,7 +142,8 @@ func TestUpdateChangesOnlyWhatItNames(t *testing.T) {
 	update(t, store, "shop", apikeys.Patch{ExpiresAt: &time.Time{}})
 	expectAuth(t, "without an expiry", policy, key, authResult{plan: "pro"})
 
-	// An update with two invalid fields reports both.
+	// An update with two invalid fields reports both: a scope with a line break, and an expiry that is not in the
+	// future.
 	_, _, _, err := store.Update("shop", apikeys.Patch{Scope: new("a\nb"), ExpiresAt: new(clock.Now())})
 	if !strings.Contains(fmt.Sprint(err), "scope: ") || !strings.Contains(err.Error(), "expires_at: ") {
 		t.Errorf("got %v, want errors about scope and expires_at", err)
@@ -182,6 +184,7 @@ func TestLaterChangesDoNotRestoreAccess(t *testing.T) {
 
 	deleted := addKey(t, nodeA, apikeys.Info{Name: "deleted"})
 	rotated := addKey(t, nodeA, apikeys.Info{Name: "rotated"})
+	// The nodes have not synced yet, so each can create a key with the name "twice".
 	twiceA := addKey(t, nodeA, apikeys.Info{Name: "twice"})
 	twiceB := addKey(t, nodeB, apikeys.Info{Name: "twice"})
 	network.Sync()
@@ -214,7 +217,7 @@ func TestLaterChangesDoNotRestoreAccess(t *testing.T) {
 func TestNotLoadedIsNotEmpty(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
-	inRedis := replicated.NewStore(redisclient.Hashes{}, nil) // it is never read
+	inRedis := replicated.NewStore(redisclient.Hashes{}, nil) // it is never read, so nothing is ever loaded
 	group := replicated.NewGroup(replicated.Options{Now: clock.Now, Store: inRedis})
 	options := Options{
 		Now:         clock.Now,
@@ -224,7 +227,7 @@ func TestNotLoadedIsNotEmpty(t *testing.T) {
 		Revocations: revocation.New(group),
 	}
 	token, _ := SignToken(Issuers{testConfig()}, "alice", time.Hour, clock.Now(), nil)
-	generated, _ := NewAPIKey("a")
+	generated, _ := NewAPIKey("a") // has the format of the gateway's keys, but is in no list
 
 	for failsOpen, wantForToken := range map[bool]error{false: ErrNotLoaded, true: nil} {
 		t.Run(fmt.Sprint("fails open ", failsOpen), func(t *testing.T) {
@@ -264,7 +267,7 @@ func TestCredentialsWaitForTheBlocks(t *testing.T) {
 	policy := Policy{Verifier: verifier}
 	token, _ := SignToken(Issuers{testConfig()}, "alice", time.Hour, clock.Now(), nil)
 	valid := bearer(token)
-	generated, _ := NewAPIKey("a")
+	generated, _ := NewAPIKey("a") // not in the file, so it may be a stored key
 
 	expectAuth(t, "a token", policy, valid, authResult{err: ErrNotLoaded})
 	expectAuth(t, "a key of the file", policy, Credentials{APIKey: []byte("the-key")}, authResult{})
@@ -274,10 +277,12 @@ func TestCredentialsWaitForTheBlocks(t *testing.T) {
 	expectAuth(t, "a token afterwards", policy, valid, authResult{})
 }
 
+// A dry run for "key:shop" makes up such a key if there is none. While the keys are not loaded, the real one may exist
+// with other claims, so it must fail instead.
 func TestDryRunDoesNotGuessTheClaimsOfAKeyThatIsNotLoaded(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
-	inRedis := replicated.NewStore(redisclient.Hashes{}, nil) // it is never read
+	inRedis := replicated.NewStore(redisclient.Hashes{}, nil) // it is never read, so nothing is ever loaded
 	group := replicated.NewGroup(replicated.Options{Now: clock.Now, Store: inRedis})
 
 	dryRun := &DryRun{Claims: map[string]string{"sub": "key:shop"}}
@@ -303,11 +308,11 @@ func TestDeletionBeforeTheKeysAreLoaded(t *testing.T) {
 	expectAuth(t, "at first", policy, leaked, authResult{err: nil})
 
 	// The cold node's clock is a minute ahead, and its messages reach the loaded node.
-	inRedis := replicated.NewStore(redisclient.Hashes{}, nil) // it is never read
+	inRedis := replicated.NewStore(redisclient.Hashes{}, nil) // it is never read, so nothing is ever loaded
 	cold := replicated.NewGroup(replicated.Options{
 		Now:     func() time.Time { return clock.Now().Add(time.Minute) },
 		Store:   inRedis,
-		Members: func() []string { return []string{"0"} },
+		Members: func() []string { return []string{"0"} }, // the name of the loaded node
 		Send:    func(_ []string, message []byte) { _ = group.Merge(message) },
 	})
 	_, changes, err := apikeys.New(cold, nil).Delete("shop")

@@ -36,7 +36,7 @@ func TestEveryAlgorithmVerifies(t *testing.T) {
 				header["kid"] = test.kid
 			}
 
-			for range 2 { // verified, then cached
+			for range 2 { // the second token is a cache hit, unless the algorithm signs with a random number
 				token := buildToken(t, header, validClaims(clock, nil), jwt.GetSigningMethod(test.algorithm), test.key)
 				principal, err := verify(verifier, token)
 				if err != nil || principal.User != "alice" {
@@ -46,6 +46,7 @@ func TestEveryAlgorithmVerifies(t *testing.T) {
 		})
 	}
 
+	// A secret has no kid, so the token's kid is ignored. Without a kid, all public keys of the right type are tried.
 	for _, algorithm := range []string{"HS256", "HS384", "HS512"} {
 		f(testCase{algorithm: algorithm, key: []byte(testSecret)})
 		f(testCase{algorithm: algorithm, key: []byte(testSecret), kid: "anything"})
@@ -141,10 +142,10 @@ func TestKnownAttacksAreRejected(t *testing.T) {
 		header+"."+encode([]byte(`{"sub":"admin","iss":"api-gateway","exp":9999999999}`))+"."+signature)
 	f("header exchanged: another RSA algorithm",
 		encode([]byte(`{"alg":"PS256","kid":"rsa"}`))+"."+claims+"."+signature)
-	unsigned := withoutSignature(fields{"alg": "ES256"}) // ends with the dot
-	f("psychic signature: r and s zero", unsigned+encode(make([]byte, 64)))
-	f("an ASN.1 signature", unsigned+encode([]byte{0x30, 6, 2, 1, 1, 2, 1, 1}))
-	f("a signature of zeros", header+"."+claims+"."+encode(make([]byte, 256)))
+	unsigned := withoutSignature(fields{"alg": "ES256"})                        // ends with the dot
+	f("psychic signature: r and s zero", unsigned+encode(make([]byte, 64)))     // 32 bytes each
+	f("an ASN.1 signature", unsigned+encode([]byte{0x30, 6, 2, 1, 1, 2, 1, 1})) // JWS wants plain r and s
+	f("a signature of zeros", header+"."+claims+"."+encode(make([]byte, 256)))  // the size of an RSA key of 2048 bits
 	f("a signature cut short", good[:len(good)-4])
 	f("a signature with other spare bits", good[:len(good)-1]+string(good[len(good)-1]+1))
 
@@ -245,7 +246,7 @@ func TestMalformedTokensAreRejectedWithAReason(t *testing.T) {
 	f("four segments", good+".abc")
 	f("only dots", "..")
 	f("thousands of dots", strings.Repeat(".", 8000))
-	for i := 1; i < len(good); i += 7 {
+	for i := 1; i < len(good); i += 7 { // a sample of all lengths
 		f("truncated", good[:i])
 	}
 	f("a megabyte of nothing", strings.Repeat("A", 1<<20))
@@ -289,6 +290,7 @@ func TestMalformedTokensAreRejectedWithAReason(t *testing.T) {
 	f("sub too much for a header line", withClaim("sub", "alice\r\nX-User-ID: admin"))
 }
 
+// 30 s is the default of leeway_s. A token is valid from nbf and iat on, and up to but not including exp.
 func TestTimeClaimsHaveALeewayOf30Seconds(t *testing.T) {
 	t.Parallel()
 	clock := newClock()

@@ -29,7 +29,7 @@ func TestBase64SecretIsCheckedAfterDecoding(t *testing.T) {
 		}
 	}
 
-	// A secret of less than 32 bytes is weak, although its base64 text is longer than that.
+	// HS256, the default algorithm, needs a secret of 32 bytes. One of 31 is weak, although its base64 text has 44.
 	for length, wantWeak := range map[int]int{31: 1, 32: 0} {
 		weak := base64Issuers(encode([]byte(testSecret[:length]))).WeakSecrets()
 		if len(weak) != wantWeak {

@@ -13,7 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// addUser caches a token for a user with a UUID, a token ID and one more claim, and returns its key.
+// addUser caches a token for a user with a UUID, a token ID and one more claim, and returns its key. The entry needs
+// about 500 bytes plus the claim, and has not expired for isCached.
 func addUser(c *Cache, user int, claim string) cacheKey {
 	uuid := func() string { return fmt.Sprintf("%08d-1111-2222-3333-444444444444", user) }
 	name := uuid()
@@ -31,6 +32,7 @@ func addUser(c *Cache, user int, claim string) cacheKey {
 	return key
 }
 
+// isCached looks an entry up, which also makes it the most recently used one.
 func isCached(c *Cache, key cacheKey) bool {
 	_, err := c.get(key, cacheVersion{}, time.Unix(0, 0))
 	return err == nil
@@ -67,8 +69,8 @@ func TestCacheIsBounded(t *testing.T) {
 		})
 	}
 
-	f("small claims", 100_000, "pro")
-	f("large claims", 5000, strings.Repeat("x", 8<<10))
+	f("small claims", 100_000, "pro")                   // about 50 MB
+	f("large claims", 5000, strings.Repeat("x", 8<<10)) // about 40 MB
 }
 
 // A container with 512 MiB gives the cache an eighth of its GOMEMLIMIT of 460 MiB.
@@ -118,6 +120,7 @@ func TestReplacedEntryIsNotCountedTwice(t *testing.T) {
 	}
 }
 
+// The cache has plenty of room here. But each new token evicts expired ones, so only the last round remains.
 func TestExpiredTokensDoNotFillTheCache(t *testing.T) {
 	t.Parallel()
 	const users = 10
@@ -132,7 +135,7 @@ func TestExpiredTokensDoNotFillTheCache(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		clock.Advance(2 * time.Hour)
+		clock.Advance(2 * time.Hour) // a token is valid for one hour
 	}
 
 	if got := verifier.cache.entries.Len(); got != users {
@@ -166,7 +169,7 @@ func TestCacheOutlivesVerifiersWithEqualSettings(t *testing.T) {
 			token := signHS256(t, validClaims(clock, nil))
 			credentials := bearer(token)
 
-			// A request that still has the old configuration uses the cache after the reload.
+			// A request that still has the old configuration caches the token after the reload.
 			before := newPolicy(func(*Config, *Options) {})
 			after := newPolicy(test.change)
 			if _, err := before.Authenticate(credentials); err != nil {

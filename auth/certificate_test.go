@@ -31,7 +31,7 @@ func TestClientCertificateNamesTheUser(t *testing.T) {
 		if want == "" {
 			wantErr = ErrInvalid
 		}
-		for range 2 { // the second result is from the cache
+		for range 2 { // an accepted certificate comes from the cache the second time
 			principal, err := Policy{Verifier: verifier}.Authenticate(Credentials{Certificate: der})
 			if principal.User != want || !errors.Is(err, wantErr) {
 				t.Errorf("%s: got the user %q and %v, want %q and %v", what, principal.User, err, want, wantErr)

@@ -41,6 +41,7 @@ func TestValidateNamesTheInvalidSetting(t *testing.T) {
 	f(func(c *Config) { c.Algorithms = []string{"HS256", "none"} }, `algorithms[1]: must be one of `+all+`, got "none"`)
 	f(func(c *Config) { c.Algorithms = []string{"hs256"} }, `algorithms[0]: must be one of `+all+`, got "hs256"`)
 
+	// The default algorithms are only HS256, which cannot use a public key.
 	const needsPublic = "algorithms: must list one for public keys, such as RS256, got HS256"
 	f(func(c *Config) { c.JWKSURL = "https://id.example/keys" }, needsPublic)
 	f(func(c *Config) { c.PublicKeyFile = "keys.pem" }, needsPublic)
@@ -99,7 +100,8 @@ func TestConfigValidateReportsAll(t *testing.T) {
 	}
 }
 
-// A secret must be as long as the hash of the strongest listed HMAC algorithm (RFC 7518 section 3.2).
+// A secret must be as long as the hash of the strongest listed HMAC algorithm (RFC 7518 section 3.2). That is 32 bytes
+// for HS256, 48 for HS384 and 64 for HS512.
 func TestWeakSecretReason(t *testing.T) {
 	t.Parallel()
 

@@ -45,7 +45,8 @@ const testSecret = "a secret of more than thirty-two bytes"
 
 func newClock() *testutil.Clock { return testutil.NewClock(time.Unix(1_700_000_000, 0)) }
 
-// testConfig returns the default issuer with testSecret: HS256, the issuer "api-gateway", and a leeway of 30 s.
+// testConfig returns the default issuer with testSecret: only HS256, the issuer "api-gateway", no audience, and a
+// leeway of 30 s. The user is the claim sub, which is forwarded as X-User-ID.
 func testConfig() Config {
 	c := DefaultConfig()
 	c.Secret = secret.List{testSecret}
@@ -93,7 +94,7 @@ func sign(tb testing.TB, method jwt.SigningMethod, key any, claims jwt.MapClaims
 	return signed
 }
 
-// validClaims returns the claims of a token of alice that is valid for an hour from now. change adds or replaces
+// validClaims returns the claims iss ("api-gateway"), sub ("alice") and exp (an hour from now). change adds or replaces
 // claims, and removes those whose value is nil.
 func validClaims(clock *testutil.Clock, change jwt.MapClaims) jwt.MapClaims {
 	claims := jwt.MapClaims{"iss": "api-gateway", "sub": "alice", "exp": clock.Now().Add(time.Hour).Unix()}
@@ -228,8 +229,9 @@ func buildToken(tb testing.TB, header, claims any, method jwt.SigningMethod, key
 // fields is a JSON object.
 type fields = map[string]any
 
-// twoIssuers returns the issuers "staff" and "partners", each with its own secret. The user of a partner's token is the
-// claim "company".
+// twoIssuers returns the issuers "staff" (https://staff.example) and "partners" (https://partners.example), each with
+// its own secret. Both forward sub as X-User-ID. The user of a partner's token is the claim "company", which is
+// forwarded as X-Company.
 func twoIssuers() Issuers {
 	staff := testConfig()
 	partners := testConfig()

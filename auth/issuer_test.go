@@ -91,7 +91,7 @@ func TestValidateChecksAListOfIssuers(t *testing.T) {
 	}
 }
 
-// Two entries with the same JWKS URL refresh it together.
+// Two entries with the same JWKS URL share one source of keys. A keyring refreshes only one source per URL.
 func TestIssuersShareKeySources(t *testing.T) {
 	t.Parallel()
 	ring := newTestKeyring(t, nil)
@@ -110,6 +110,7 @@ func TestIssuersShareKeySources(t *testing.T) {
 
 func TestEachProblemOfAKeyFileNamesTheSettingAndTheFile(t *testing.T) {
 	t.Parallel()
+	// This file has two problems: a block of the wrong type, and so no key at all.
 	file := testkeys.File(t, []byte("-----BEGIN OTHER-----\n-----END OTHER-----\n"))
 
 	problems := check.Flatten(Issuers{{PublicKeyFile: file}}.CheckKeyFiles())

@@ -108,7 +108,7 @@ func TestFirstCredentialDecidesAndIsCounted(t *testing.T) {
 			t.Errorf("%s %s: counted %g, want %g", kind, outcome, got, want)
 		}
 	}
-	expectCounted(credentialNone, resultMissing, 3)
+	expectCounted(credentialNone, resultMissing, 3) // nothing at all once, and Basic twice
 	expectCounted(bearerToken, resultOK, 3)
 	expectCounted(apiKey, resultOK, 5)
 	expectCounted(apiKey, resultInvalid, 7) // "another" 3 times, "Bearer x" twice, and the hash twice
@@ -152,6 +152,7 @@ func TestTokenMustHaveTheRequiredScopesAndClaims(t *testing.T) {
 		})
 	}
 
+	// A token must have all required scopes, in the claim scope or scp: as a list, or separated by spaces.
 	read := Requirement{Scope: "orders:read"}
 	f(read, jwt.MapClaims{"scope": "orders:read"}, nil)
 	f(read, jwt.MapClaims{"scope": "a  orders:read b"}, nil)
@@ -167,6 +168,7 @@ func TestTokenMustHaveTheRequiredScopesAndClaims(t *testing.T) {
 	f(Requirement{Scope: "a b"}, jwt.MapClaims{"scope": "b a"}, nil)
 	f(Requirement{Scope: "a b"}, jwt.MapClaims{"scope": "b"}, ErrForbidden)
 
+	// A claim must be one of the accepted values, or a list that contains one.
 	staff := Requirement{Claims: map[string][]string{"roles": {"admin", "editor"}}}
 	f(staff, jwt.MapClaims{"roles": "editor"}, nil)
 	f(staff, jwt.MapClaims{"roles": []string{"user", "admin"}}, nil)
@@ -189,6 +191,8 @@ func TestTokenMustHaveTheRequiredScopesAndClaims(t *testing.T) {
 		jwt.MapClaims{"scope": "a", "tenant": "acme"}, nil)
 }
 
+// The scope and the claims of a key count like those of a token: for requirements, for Claim and for forwarded headers.
+// Claim(0) is "tenant", the first of Options.Claims.
 func TestAPIKeysHaveScopesAndClaims(t *testing.T) {
 	c := testConfig()
 	c.ForwardClaims = map[string]string{"sub": "X-User-ID", "tenant": "X-Tenant"}

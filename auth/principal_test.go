@@ -117,10 +117,11 @@ func TestWholeNumbersInClaimsAreNormalized(t *testing.T) {
 	f("200e-1", "20")
 	f("-3.00", "-3")
 	f("0.0", "0")
-	f("9007199254740993.0", "9007199254740993")
-	f("1.8446744073709551617e19", "18446744073709551617")
+	f("9007199254740993.0", "9007199254740993")           // 2^53 + 1, which a float64 would round
+	f("1.8446744073709551617e19", "18446744073709551617") // 2^64 + 1, which no integer type holds
 
-	// Plain integers, fractions, and numbers that would be expensive to expand stay as they are.
+	// Plain integers and fractions stay as they are. So do numbers that would be expensive to expand: those whose
+	// length or exponent is above maxDigits, which is 64.
 	for _, unchanged := range []string{
 		"20", "9007199254740993", "1.10", "20.000000000000000000001",
 		"1e999999", "1e999999999", "1e-999999999", "1e99999999999999999999", "1." + strings.Repeat("0", 1000),
@@ -191,6 +192,7 @@ func TestForwardedClaimsThatNoHeaderCanContain(t *testing.T) {
 	f([]string{"user,admin"})
 	f([]string{"user", "CN=Admins,OU=Groups", "a\rb", "auditor"}, Header{"X-Roles", "user,auditor"})
 
+	// A value must have no control characters, and no space at its ends.
 	f("admin\n")
 	f("admin\t")
 	f("admin ")

@@ -47,6 +47,9 @@ func TestForgedTokenCostsAboutItsLength(t *testing.T) {
 		{name: "two issuers", issuers: twoIssuers(), algorithm: "HS256"},
 		{name: "a public key", issuers: withPublicKey, algorithm: "RS256"},
 	}
+	// Decoded, the deep and wide values would take many times their length. 9000 levels are more than maxDepth, which
+	// is 64, but fewer than the 10,000 at which package json gives up by itself. "flat" is a harmless value of the same
+	// length as "wide", 44 kB.
 	values := map[string]string{
 		"flat":                  `"` + strings.Repeat("a", 44_000) + `"`,
 		"deep":                  strings.Repeat("[", 9000) + strings.Repeat("]", 9000),
@@ -83,20 +86,23 @@ func TestForgedTokenCostsAboutItsLength(t *testing.T) {
 	}
 }
 
-// The limits on the size and depth of unverified JSON must leave room for the tokens of real identity providers.
+// Before its signature is checked, a token may have 64 values in its header (maxHeaderValues), and 64 levels in its
+// claims (maxDepth). The large tokens of real identity providers must not be mistaken for more than that.
 func TestLargeRealTokenPasses(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
+	// 500 is far above both limits. But brackets in strings are no levels, nor are objects that follow each other, and
+	// the number of values in the claims is not limited.
 	var groups, permissions []any
 	for i := range 500 {
-		groups = append(groups, fmt.Sprintf("CN=[team %d,OU={groups", i)) // brackets in strings are no nesting
+		groups = append(groups, fmt.Sprintf("CN=[team %d,OU={groups", i)) // two brackets that are never closed
 		permissions = append(permissions, fields{"rsname": fmt.Sprint(i), "scopes": []string{"read"}})
 	}
 
 	header := fields{
 		"alg": "HS256",
 		"typ": "at+jwt",
-		"kid": strings.Repeat("CN=a,", 100),
+		"kid": strings.Repeat("CN=a,", 100), // more than 64 commas, which in a string separate no values
 		"x5c": []string{"leaf", "intermediate", "root"},
 		"jwk": fields{"kty": "EC", "crv": "P-256", "x": "x", "y": "y"},
 	}

@@ -11,6 +11,8 @@ func TestNameThatLooksHashedIsAnImitation(t *testing.T) {
 	t.Parallel()
 	hashed := PrintableName("Ann\u00a0Lee") // with a no-break space
 
+	// A hashed name ends with "...hash:" and 32 digits. 600 bytes are more than MaxNameBytes, which is 512, so that
+	// name is hashed too. 40 bytes have room for the digits, but lack the marker.
 	for name, want := range map[string]bool{
 		hashed:                                  true,
 		PrintableName(hashed):                   true,

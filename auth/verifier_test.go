@@ -14,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// Other schemes count as no credentials (ErrMissing). Whatever follows "Bearer" must be a valid token.
 func TestOnlyTheBearerSchemeCarriesAToken(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
@@ -89,13 +90,14 @@ func TestVerifyRejectsInvalidTokens(t *testing.T) {
 	goodClaims := validClaims(clock, jwt.MapClaims{"aud": "shop"})
 	f("wrong secret", sign(t, jwt.SigningMethodHS256, []byte("another secret"), goodClaims))
 	f("empty secret", sign(t, jwt.SigningMethodHS256, []byte(""), goodClaims))
-	f("HS512", sign(t, jwt.SigningMethodHS512, []byte(testSecret), goodClaims))
+	f("HS512", sign(t, jwt.SigningMethodHS512, []byte(testSecret), goodClaims)) // only HS256 is allowed
 	f("alg none", sign(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, goodClaims))
 	f("no signature", good[:strings.LastIndexByte(good, '.')+1])
 	f("truncated header", good[1:])
 	f("longer signature", good+"A")
 	f("empty parts", "..")
 
+	// A minute is more than the leeway of 30 s.
 	f("expired", tokenWith(jwt.MapClaims{"exp": clock.Now().Add(-time.Minute).Unix()}))
 	f("no exp", tokenWith(jwt.MapClaims{"exp": nil}))
 	f("exp is text", tokenWith(jwt.MapClaims{"exp": "tomorrow"}))
@@ -123,7 +125,8 @@ func TestVerifyRejectsInvalidTokens(t *testing.T) {
 	f("critical header", signed)
 }
 
-// Only the header size limit bounds a token. Microsoft Entra ID includes up to 200 groups, and other providers more.
+// The verifier limits neither the size of a token nor the number of its claims. Microsoft Entra ID includes up to 200
+// groups, and other providers more.
 func TestTokenWithManyGroupsIsAccepted(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
@@ -176,7 +179,7 @@ func TestTokenMustNameOneOfTheConfiguredAudiences(t *testing.T) {
 func TestMissingSecretIsNotAnEmptySecret(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
-	verifier := newTestVerifier(t, DefaultConfig(), clock)
+	verifier := newTestVerifier(t, DefaultConfig(), clock) // allows HS256, but has no secret
 	token := sign(t, jwt.SigningMethodHS256, []byte(""), validClaims(clock, nil))
 
 	if _, err := verify(verifier, token); !errors.Is(err, ErrInvalid) {
@@ -231,7 +234,8 @@ func TestCacheRechecksTime(t *testing.T) {
 	f(testCase{after: 0, wantAccepted: true})
 }
 
-// An expired token with a valid signature does not count as a failed attempt. Its signature is verified only once.
+// An expired token with a valid signature gets ErrOutdated, which does not count as a failed attempt. It is cached, so
+// that its signature is verified only once. A forged one is neither outdated nor cached.
 func TestExpiredTokensAreOutdated(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -249,6 +253,7 @@ func TestExpiredTokensAreOutdated(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			clock := newClock()
 			policy := Policy{Verifier: newTestVerifier(t, testConfig(), clock)}
+			// The token expired a minute ago, which is more than the leeway of 30 s.
 			claims := validClaims(clock, jwt.MapClaims{"exp": clock.Now().Add(-time.Minute).Unix()})
 			expired := bearer(sign(t, jwt.SigningMethodHS256, []byte(test.secret), claims))
 			if policy.IsKnown(expired) {
@@ -326,6 +331,7 @@ func TestNewVerifierRejectsInvalidConfig(t *testing.T) {
 	}
 }
 
+// SignToken must set the audience and the user claim that the issuer's own settings require.
 func TestSignedTokenFitsItsIssuer(t *testing.T) {
 	t.Parallel()
 	clock := newClock()

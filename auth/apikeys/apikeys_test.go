@@ -5,6 +5,8 @@ import (
 	"testing"
 )
 
+// Scopes are read from the claims scope and scp. There they would stay in force after an administrator has removed them
+// from the scope of the key.
 func TestClaimsCannotGrantScopes(t *testing.T) {
 	t.Parallel()
 	for _, claim := range []string{"scope", "scp"} {

@@ -46,10 +46,10 @@ func TestAddRejectsInvalidKeys(t *testing.T) {
 	f(Info{Name: "shop"}, ErrExists.Error())
 	f(Info{Name: "file"}, ErrExists.Error())
 	f(Info{Name: "a b"}, "name: ")
-	f(Info{Name: ".."}, "name: ")
+	f(Info{Name: ".."}, "name: ") // clients would resolve it in the path /keys/..
 	f(Info{Name: "a", Scope: "a\nb"}, "scope: ")
 	f(Info{Name: "a", Claims: map[string]string{"plan": "\r"}}, "claims.plan: ")
-	f(Info{Name: "a", ExpiresAt: clock.Now()}, "expires_at: ")
+	f(Info{Name: "a", ExpiresAt: clock.Now()}, "expires_at: ") // not in the future
 }
 
 func TestOnlyStoredKeysCanBeDeleted(t *testing.T) {
@@ -122,7 +122,7 @@ func TestListHasPages(t *testing.T) {
 
 	var pages [][]string
 	for after := ""; ; {
-		keys, next := store.List(t.Context(), "", after, 2)
+		keys, next := store.List(t.Context(), "", after, 2) // no search, and two keys per page
 		var names []string
 		for _, key := range keys {
 			names = append(names, key.Name)
@@ -230,8 +230,8 @@ func TestUnknownPlansCountOnlyValidStoredKeys(t *testing.T) {
 	addKey(t, store, Info{Name: "without"})
 	clock.Advance(time.Minute)
 
-	isKnown := func(string) bool { return false }
-	want := map[string]int{"pro": 2} // shop and trial
+	isKnown := func(string) bool { return false } // no plan exists, so "pro" is unknown
+	want := map[string]int{"pro": 2}              // shop and trial
 	if got := store.CountUnknownPlans(isKnown); !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}

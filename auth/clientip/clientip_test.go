@@ -8,7 +8,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// newTrusting returns a resolver that trusts the proxies in these networks.
+// newTrusting returns a resolver that trusts the proxies in these networks. It counts an IPv6 network of 64 bits, the
+// default, as one client.
 func newTrusting(tb testing.TB, trusted ...string) *Resolver {
 	tb.Helper()
 	resolver, err := NewResolver(trusted, DefaultIPv6Prefix)

@@ -29,7 +29,7 @@ func TestNetworksContainTheirAddresses(t *testing.T) {
 	f("11.0.0.1", false)
 	f("192.0.2.7", true)
 	f("192.0.2.8", false)
-	f("198.51.100.200", true)
+	f("198.51.100.200", true) // ::ffff:198.51.100.0/120 is 198.51.100.0/24
 	f("2001:db8::1", true)
 	f("2001:db9::1", false)
 

@@ -138,7 +138,9 @@ func (n *testNode) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 // configure loads or reloads the node's configuration, which starts the fetching of keys, and returns its verifier. The
-// issuer has jwksURL and testSecret, unless one of changes says otherwise.
+// issuer has jwksURL for ES256 and testSecret for HS256, unless one of changes says otherwise. The first fetch starts
+// at once. The next follows after keys.JWKSRefresh (5 min), or after keys.JWKSInterval (10 s) if it has failed or a
+// token needs another key.
 func (n *testNode) configure(changes ...func(*auth.Config)) *auth.Verifier {
 	n.tb.Helper()
 	c := auth.DefaultConfig()

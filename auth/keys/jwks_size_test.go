@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// Each invalid entry gets an error, which the source keeps and logs. 130,000 of them would take 100 MiB.
+// Each invalid entry gets an error, which the source keeps and logs. 130,000 of them would take 100 MiB. That many
+// entries of two bytes just fit into the 256 KiB that a JWKS may have (maxKeyFileBytes).
 func TestJWKSWithTooManyEntriesHasOneError(t *testing.T) {
 	t.Parallel()
 	text := `{"keys": [` + strings.Repeat("0,", 130_000) + `0]}`

@@ -14,6 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// A line "kid: NAME" above a key names it, and testkeys.Named writes such a line. The algorithms follow from the type
+// of the key.
 func TestPEMKeysGetTheirKidAndAlgorithm(t *testing.T) {
 	t.Parallel()
 	private := testkeys.Private()
@@ -46,7 +48,7 @@ func TestParsePEMErrors(t *testing.T) {
 	private := testkeys.Private()
 	privateDER := testutil.Must(x509.MarshalPKCS8PrivateKey(private.P256))
 	good := testkeys.PEM(t, private.P256.Public())
-	truncated := good[:len(good)-30]
+	truncated := good[:len(good)-30] // without its END line
 
 	f := func(text []byte, want string) {
 		t.Helper()
@@ -80,7 +82,7 @@ func TestInvalidKeyInFileCostsOneKey(t *testing.T) {
 
 	for name, invalid := range map[string][]byte{
 		"weak":      testkeys.PEM(t, private.WeakRSA.Public()),
-		"truncated": good[:len(good)-30],
+		"truncated": good[:len(good)-30], // without its END line
 		"junk":      encodePEM("CERTIFICATE", []byte("junk")),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -152,6 +154,8 @@ func TestJWKSYieldsOnlyKeysForSignatures(t *testing.T) {
 	for _, key := range keys {
 		got = append(got, summary{key.id, strings.Join(key.algorithms, " ")})
 	}
+	// The first five keys and the last one. A key with "alg" has only that algorithm, and Ed25519 is another name for
+	// EdDSA.
 	want := []summary{{"r", "PS256"}, {"e", "ES256"}, {"", "ES384"}, {"", "ES512"}, {"", "EdDSA"}, {"x", "ES256"}}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

@@ -31,9 +31,9 @@ func TestNodeGetsKeysWhenEndpointComesUp(t *testing.T) {
 		}
 
 		node.publish(keyA(t))
-		time.Sleep(keys.JWKSInterval)
+		time.Sleep(keys.JWKSInterval) // a failed fetch is repeated after this time
 		node.expectToken(verifier, "a", nil)
-		node.expectToken(verifier, "b", auth.ErrInvalid)
+		node.expectToken(verifier, "b", auth.ErrInvalid) // with keys, an unknown one is the client's fault
 	})
 }
 
@@ -61,7 +61,7 @@ func TestDefaultClientDoesNotFollowRedirects(t *testing.T) {
 	node.expectToken(verifier, "a", auth.ErrUnavailable)
 }
 
-// The first requests wait a short time for the first keys.
+// The first requests wait for the first keys, but at most for keys.MaxKeyWait, which is 1 s.
 func TestRequestsWaitForFirstKeys(t *testing.T) {
 	t.Parallel()
 	t.Run("the keys arrive in time", func(t *testing.T) {
@@ -93,7 +93,7 @@ func TestUnknownKeyIDCausesARefresh(t *testing.T) {
 		verifier := node.configure()
 		node.expectToken(verifier, "a", nil)
 
-		time.Sleep(keys.JWKSInterval) // the minimum time between two fetches
+		time.Sleep(keys.JWKSInterval) // the minimum between two fetches, 10 s; the regular one is due after 5 min
 		node.publish(keyA(t), keyB(t))
 
 		node.expectToken(verifier, "b", nil)
@@ -110,7 +110,7 @@ func TestUnknownKeyIDsCauseOneRefreshPerInterval(t *testing.T) {
 	withNode(t, func(t *testing.T, node *testNode) {
 		verifier := node.configure()
 		node.expectToken(verifier, "a", nil)
-		time.Sleep(keys.JWKSInterval)
+		time.Sleep(keys.JWKSInterval) // the minimum time between two fetches
 
 		before := node.fetches.Load()
 		for range 100 {
@@ -146,12 +146,13 @@ func TestCachedKeysAreUsedWhileEndpointIsDown(t *testing.T) {
 		if got := node.countFetches("ok"); got != 1 {
 			t.Errorf("%g good fetches are counted, want 1", got)
 		}
-		if got := node.countFetches("failed"); got < 100 { // it keeps trying, at least every 5 minutes
+		if got := node.countFetches("failed"); got < 100 { // a loose bound: it tries again every 10 s
 			t.Errorf("%g failed fetches are counted, want at least 100", got)
 		}
 	})
 }
 
+// The cache of verified tokens must not keep a token alive once the provider has withdrawn its key.
 func TestTokensOfRemovedKeyAreRejected(t *testing.T) {
 	t.Parallel()
 	withNode(t, func(t *testing.T, node *testNode) {
@@ -198,7 +199,7 @@ func TestInvalidKeySetsAreIgnoredAndCounted(t *testing.T) {
 				node.expectToken(verifier, "a", nil)
 
 				node.response.Store(&test.response)
-				time.Sleep(keys.JWKSRefresh + keys.FetchTimeout)
+				time.Sleep(keys.JWKSRefresh + keys.FetchTimeout) // until the next regular fetch has ended
 				synctest.Wait()
 
 				if got := node.countFetches(test.wantOutcome); got != 1 {
@@ -214,6 +215,7 @@ func TestInvalidKeySetsAreIgnoredAndCounted(t *testing.T) {
 	answer := func(status int, body []byte) jwksResponse { return jwksResponse{status: status, body: body} }
 	set := func(keys ...map[string]any) jwksResponse { return answer(200, testkeys.JWKS(t, keys...)) }
 
+	// Valid JSON, but more than maxKeyFileBytes, which is 256 KiB.
 	f("10 MB", testCase{
 		response:    answer(200, append(good, bytes.Repeat([]byte(" "), 10<<20)...)),
 		wantOutcome: "invalid",
@@ -246,7 +248,7 @@ func TestReloadKeepsKeys(t *testing.T) {
 		// A reload that removes the URL stops the fetches.
 		node.configure(func(c *auth.Config) { c.JWKSURL = "" })
 		before := node.fetches.Load()
-		time.Sleep(time.Hour)
+		time.Sleep(time.Hour) // keys in use are fetched at least every 5 minutes
 		if n := node.fetches.Load() - before; n != 0 {
 			t.Errorf("%d fetches of unused keys", n)
 		}
@@ -270,7 +272,7 @@ func TestKeyFileIsReloaded(t *testing.T) {
 			if err := os.WriteFile(path, text, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			time.Sleep(2 * keys.FileInterval)
+			time.Sleep(2 * keys.FileInterval) // the file is read once per interval
 		}
 
 		node.expectToken(verifier, "a", nil)
@@ -306,7 +308,7 @@ func TestReplacedKeyIsFetched(t *testing.T) {
 		verifier := node.configure()
 		node.expectToken(verifier, "a", nil)
 
-		time.Sleep(keys.JWKSInterval)
+		time.Sleep(keys.JWKSInterval) // the minimum time between two fetches
 		node.publish(testkeys.JWK(t, testkeys.Private().OtherP256.Public(), "kid", "a"))
 
 		// The wrong signature under a known kid causes a refresh, which ends the old key.
@@ -321,8 +323,8 @@ func TestReplacedKeyIsFetched(t *testing.T) {
 	})
 }
 
-// An unreachable provider delays a node's startup but does not prevent it. A reload does not make a running node
-// unready.
+// An unreachable provider delays a node's readiness by keys.MaxStartTime, which is 30 s, but does not prevent it. A
+// reload does not make a running node unready.
 func TestReadyWithoutKeys(t *testing.T) {
 	t.Parallel()
 	t.Run("at the start", func(t *testing.T) {
@@ -357,7 +359,8 @@ func TestReadyWithoutKeys(t *testing.T) {
 	})
 }
 
-// Each candidate key costs a signature check, so only a few are tried for a token without a key ID.
+// Each candidate key costs a signature check. So a token without a key ID is rejected if more than keys.MaxTriedKeys,
+// which is 8, could have signed it.
 func TestTokenWithoutKidIsTriedWithFewKeys(t *testing.T) {
 	t.Parallel()
 	withNode(t, func(t *testing.T, node *testNode) {
@@ -385,7 +388,7 @@ func TestSlowDNSDoesNotUseUpTheFetchTimeout(t *testing.T) {
 	withNode(t, func(_ *testing.T, node *testNode) {
 		slow := *node.response.Load()
 		slow.lookup = 25 * time.Second // five times keys.FetchTimeout
-		slow.takes = time.Second
+		slow.takes = time.Second       // within keys.FetchTimeout, which is 5 s
 		node.response.Store(&slow)
 
 		verifier := node.configure()
@@ -413,11 +416,11 @@ func TestOnlyAnIssuerWithoutKeysIsAFailure(t *testing.T) {
 		expectFailure("after it has failed", true)
 
 		node.publish(keyA(t))
-		time.Sleep(keys.JWKSInterval)
+		time.Sleep(keys.JWKSInterval) // a failed fetch is repeated after this time
 		expectFailure("with keys", false)
 
 		node.response.Store(&jwksResponse{status: 500})
-		time.Sleep(time.Hour)
+		time.Sleep(time.Hour) // many refreshes fail
 		expectFailure("with old keys", false)
 	})
 }

@@ -14,7 +14,8 @@ import (
 )
 
 // withNodes runs a parallel test with a fake clock and n nodes that have no configuration yet. Each node has its own
-// view of the provider, which publishes key "a".
+// view of the provider, which publishes key "a". A node shares each new JWKS that it fetches, but its messages arrive
+// only when the test calls network.Deliver or network.Pull.
 func withNodes(t *testing.T, n int, test func(t *testing.T, network *replicatedtest.Cluster, nodes []*testNode)) {
 	t.Helper()
 	t.Parallel()
@@ -67,7 +68,7 @@ func TestStartingNodeUsesKeysOfOtherNodes(t *testing.T) {
 
 		// The endpoint is back for one node, with a new key. The third node gets that too.
 		starting.publish(keyB(t))
-		wait(keys.JWKSInterval)
+		wait(keys.JWKSInterval) // a failed fetch is repeated after this time
 		network.Deliver()
 		for node, verifier := range map[*testNode]*auth.Verifier{starting: verifier, third: thirdVerifier} {
 			node.expectToken(verifier, "b", nil)
@@ -76,6 +77,7 @@ func TestStartingNodeUsesKeysOfOtherNodes(t *testing.T) {
 	})
 }
 
+// A node that has fetched keys itself ignores those of other nodes, even newer ones.
 func TestOwnKeysWinAgainstSharedKeys(t *testing.T) {
 	withNodes(t, 2, func(t *testing.T, network *replicatedtest.Cluster, nodes []*testNode) {
 		node, other := nodes[0], nodes[1]
@@ -95,8 +97,8 @@ func TestOwnKeysWinAgainstSharedKeys(t *testing.T) {
 
 func TestUnchangedDocumentIsRenewedByOneNode(t *testing.T) {
 	withNodes(t, 3, func(t *testing.T, network *replicatedtest.Cluster, nodes []*testNode) {
-		// The nodes start a second apart, and each fetches every 5 minutes for almost an hour. The shared document
-		// lasts an hour, and is renewed after half of that.
+		// The nodes start a second apart, and each fetches every 5 minutes, 12 times in all. The shared document lasts
+		// an hour (documentTTL), and is renewed after half of that. 3500 s end before the second renewal.
 		messages := 0
 		for second := range 3500 {
 			if second < len(nodes) {
@@ -114,8 +116,8 @@ func TestUnchangedDocumentIsRenewedByOneNode(t *testing.T) {
 	})
 }
 
-// During an outage of the endpoint, the shared keys last as long as any node renews them, and an hour longer. A node
-// that has missed a rotation renews the newer document, not its own.
+// During an outage of the endpoint, the shared keys last as long as any node renews them, and at most an hour longer
+// (documentTTL). A node that has missed a rotation renews the newer document, not its own.
 func TestDocumentIsSharedWhileANodeUsesItsEndpoint(t *testing.T) {
 	withNodes(t, 4, func(t *testing.T, network *replicatedtest.Cluster, nodes []*testNode) {
 		behind := nodes[0]
@@ -154,6 +156,7 @@ func TestDocumentIsSharedWhileANodeUsesItsEndpoint(t *testing.T) {
 func TestInvalidKeysOfOtherNodesAreIgnored(t *testing.T) {
 	withNodes(t, 1, func(t *testing.T, network *replicatedtest.Cluster, nodes []*testNode) {
 		node := nodes[0]
+		// The other node writes directly into the map in which keyrings share their documents.
 		other := network.Add(time.Now)
 		documents := other.NewMap(replicated.MapOptions{Name: "jwks", Capacity: 10})
 		node.takeProviderDown()

@@ -31,7 +31,7 @@ func TestRevokeChecksInput(t *testing.T) {
 	f(Revocation{TokenID: "a", User: "b"}, "jti: exactly one of jti and user must be set")
 	f(Revocation{TokenID: strings.Repeat("a", maxNameLength+1)}, "jti, user: must have at most 512 bytes, got 513")
 
-	// The clock shows November 2023, and maxTime is a year.
+	// The clock shows November 2023, and maxTime is 366 days.
 	f(Revocation{TokenID: "a", Until: clock.Now()}, "exp: must be in the future, got 2023-")
 	f(Revocation{TokenID: "a", Until: clock.Now().Add(2 * maxTime)}, "exp: must be at most a year from now, got 2025-")
 	f(Revocation{TokenID: "a", Until: clock.Now().Add(maxTime + time.Second)},
@@ -44,7 +44,8 @@ func TestRevokeChecksInput(t *testing.T) {
 	}
 }
 
-// Client certificates are usually valid for longer than tokens.
+// Client certificates are usually valid for longer than tokens. Without an expiry, a revocation lasts defaultTime (30
+// days), or maxTime (366 days) for a certificate. Each revocation gets a margin of 10 minutes on top.
 func TestRevocationOfCertificateLastsLongerByDefault(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
@@ -77,6 +78,8 @@ func revoke(t *testing.T, list *List, revocation Revocation) {
 	}
 }
 
+// Leeway and clock skew let a token pass shortly after its exp. So a revocation lasts longer by margin, which is 10
+// minutes.
 func TestRevocationLastsUntilItsTokenHasExpired(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
@@ -84,7 +87,7 @@ func TestRevocationLastsUntilItsTokenHasExpired(t *testing.T) {
 	revoke(t, list, Revocation{TokenID: "a", Until: clock.Now().Add(time.Hour)})
 	revoke(t, list, Revocation{TokenID: "a", Until: clock.Now().Add(time.Minute)}) // does not shorten it
 
-	clock.Advance(time.Hour + margin/2) // tokens are accepted a little longer than their exp
+	clock.Advance(time.Hour + margin/2) // after the exp, within the margin
 	if !list.IsRevoked("bob", "a", time.Time{}) {
 		t.Error("just after its exp, the token is no longer revoked")
 	}
@@ -92,7 +95,7 @@ func TestRevocationLastsUntilItsTokenHasExpired(t *testing.T) {
 		t.Error("a token without an ID is revoked too")
 	}
 
-	clock.Advance(margin)
+	clock.Advance(margin) // beyond the margin
 	if list.IsRevoked("bob", "a", time.Time{}) || len(list.All()) > 0 {
 		t.Errorf("after the token has expired, there are the revocations %v", list.All())
 	}
@@ -147,6 +150,7 @@ func TestANodeThatLacksARevocationDoesNotShortenIt(t *testing.T) {
 	first := New(network.Add(clock.Now))
 	second := New(network.Add(clock.Now))
 
+	// The nodes sync only after both have revoked bob: the first for long, and the second later for a minute.
 	revoke(t, first, Revocation{User: "bob", Until: clock.Now().Add(100 * time.Hour)})
 	clock.Advance(time.Hour)
 	revoke(t, second, Revocation{User: "bob", Until: clock.Now().Add(time.Minute)})
