@@ -11,6 +11,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// An advertised address without a port, or with port 0, gets the port of the bind address.
 func TestAdvertisedAddressDefaultsToBindAddress(t *testing.T) {
 	t.Parallel()
 
@@ -175,7 +176,8 @@ func TestLocalAddrsAreTheBoundAndAdvertisedOnes(t *testing.T) {
 	}
 }
 
-// A member that has contacted this node does not prove that it can reach the advertised address.
+// A member that has contacted this node does not prove that it can reach the advertised address. So the node moves to
+// the network of its join list, but only once all names in that list resolve.
 func TestNodeWithMembersCorrectsItsAddress(t *testing.T) {
 	t.Parallel()
 	addrs := interfaceAddrs()
@@ -186,6 +188,7 @@ func TestNodeWithMembersCorrectsItsAddress(t *testing.T) {
 	machineIP := addrs[i]
 
 	opts := peerOptions("a")
+	// Only a node that listens on all addresses detects its own, and that needs a key.
 	opts.Config.Bind = "0.0.0.0:" + strconv.Itoa(testutil.Ports(t, 1)[0])
 	opts.Config.SecretKey = Keys{"a key of more than thirty-two bytes"}
 	peer := startPeer(t, opts)

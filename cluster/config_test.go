@@ -17,6 +17,7 @@ func TestDefaultConfigIsValid(t *testing.T) {
 	}
 }
 
+// The default configuration listens on 127.0.0.1:7946, and has a label, but no key and no peers.
 func TestValidateReportsEachProblem(t *testing.T) {
 	t.Parallel()
 	const secret = "correct horse battery"

@@ -15,7 +15,7 @@ import (
 func TestPeersAreFoundWithSlowDNS(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const delay = 5 * time.Second // longer than lookupTimeout
+		const delay = 5 * time.Second // more than one lookupTimeout of 3 s, but less than two
 		slowLookup := func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			if !deadline.Sleep(ctx, delay) {
 				return nil, ctx.Err()
@@ -43,6 +43,7 @@ func TestPeersAreFoundWithSlowDNS(t *testing.T) {
 	})
 }
 
+// If only the A query is answered, its addresses are used, but not those that remain from an earlier AAAA answer.
 // Otherwise, a node could never join again once its network has begun to drop AAAA queries.
 func TestPeersAreFoundInPartialAnswer(t *testing.T) {
 	t.Parallel()

@@ -48,7 +48,8 @@ func fastProbes(conf *memberlist.Config) {
 	conf.ProbeTimeout = 150 * time.Millisecond
 }
 
-// peerOptions returns the options of a peer on loopback that uses testKey and fast gossip, and joins these addresses.
+// peerOptions returns the options of a peer on loopback that uses testKey, the label "test" and fast gossip. Its
+// version is "v-" and its name. It joins these addresses, and tries again every 100 ms.
 func peerOptions(name string, join ...string) Options {
 	return Options{
 		Config:  Config{Bind: "127.0.0.1:0", Label: "test", SecretKey: Keys{testKey}, Join: join},
@@ -83,8 +84,8 @@ func join(t *testing.T, p *Peer) {
 	<-p.joiner.tried
 }
 
-// startThree starts the peers node-0, node-1 and node-2, and waits until they form a cluster. Peer i shares records[i]
-// with the others, and send[i] broadcasts a change of them.
+// startThree starts the peers node-0, node-1 and node-2 with peerOptions, and waits until they form a cluster. Each has
+// the earlier ones in its join list. Peer i shares records[i] with the others, and send[i] broadcasts a change of them.
 func startThree(
 	t *testing.T, tune func(*memberlist.Config),
 ) (peers []*Peer, records []*recordSet, send []func([]byte)) {

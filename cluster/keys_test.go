@@ -62,6 +62,7 @@ func TestKeysAreReplacedInRunningCluster(t *testing.T) {
 	}
 }
 
+// Gossip is encrypted if there is a key. Changing that needs a restart of all members.
 func TestUseKeysCannotTurnEncryptionOnOrOff(t *testing.T) {
 	t.Parallel()
 	tests := []struct {

@@ -8,7 +8,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// The known members are this node, the other live members, and those that have failed recently without leaving.
+// The known members are this node, the other live members, and those that have failed without leaving within failedTTL,
+// which is ten minutes.
 func TestFailedMemberStaysKnownForTenMinutes(t *testing.T) {
 	t.Parallel()
 	clock := newClock()

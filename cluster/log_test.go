@@ -39,7 +39,8 @@ func TestMemberlistLinesBecomeJSONWithTheirLevel(t *testing.T) {
 	f("plain", `{"level":"debug","message":"plain"}`)
 }
 
-// Without a rate limit, anyone who can send packets could fill the disk.
+// Without a rate limit, anyone who can send packets could fill the disk. The limit is logBurst (20) lines per level in
+// 10 s.
 func TestLogWriterLimitsLines(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) { // so that no time passes
@@ -56,6 +57,7 @@ func TestLogWriterLimitsLines(t *testing.T) {
 	})
 }
 
+// The rate limit is logBurst lines for each level. The debug lines use up theirs.
 func TestDebugLinesDoNotCrowdOutWarnings(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
@@ -70,7 +72,7 @@ func TestDebugLinesDoNotCrowdOutWarnings(t *testing.T) {
 	}
 }
 
-// Every rejected message is counted, but only the first is logged.
+// Every rejected message is counted, but only one per minute is logged (rejectedLogInterval).
 func TestLogWriterCountsRejectedPeers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) { // so that no time passes
@@ -202,7 +204,8 @@ func TestLogTellsCrashFromLeave(t *testing.T) {
 	}
 }
 
-// When all nodes start together, the first ones cannot reach the others yet.
+// When all nodes start together, the first ones cannot reach the others yet. So in the first 30 s (startupTime), a
+// failure is logged once at level info, and after that once as a warning.
 func TestFailedJoinIsNoWarningAtTheStart(t *testing.T) {
 	t.Parallel()
 	opts := peerOptions("first", "127.0.0.1:1") // nothing listens there

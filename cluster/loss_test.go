@@ -43,7 +43,7 @@ func TestOnLossIsCalledWhenMessagesMayBeLost(t *testing.T) {
 		table.remove(0, "a")
 		expectNewCalls("another failure", 1)
 		join("a restarted")
-		expectNewCalls("a new process is back", 1)
+		expectNewCalls("a new process is back", 1) // it joins while "a" is still lost
 
 		time.Sleep(lostTTL + time.Second)
 		table.lostAddrs() // expires the lost member

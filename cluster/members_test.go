@@ -51,6 +51,7 @@ func TestMemberTableListsMembersByName(t *testing.T) {
 // A node gets a new name on each restart. If several names share an address, only the latest counts.
 func TestMemberTableShowsLatestRestart(t *testing.T) {
 	t.Parallel()
+	// newNode gives both processes the same address. started is the time of their start.
 	process := func(name string, started int64) *memberlist.Node {
 		n := newNode(name)
 		n.Meta = wireMeta{Started: started, Version: "v"}.encode()
@@ -79,7 +80,8 @@ func TestMemberTableShowsLatestRestart(t *testing.T) {
 	}
 }
 
-// A node keeps trying to reach members that have disappeared without leaving, so that a partition heals.
+// A node keeps trying to reach members that have disappeared without leaving, so that a partition heals. It remembers
+// up to maxLost (256) of them, each for lostTTL (an hour).
 func TestMemberTableKeepsAddressesOfLostMembers(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
@@ -128,7 +130,9 @@ func TestMemberTableKeepsAddressesOfLostMembers(t *testing.T) {
 	expectLost("too many", maxLost)
 }
 
-// The cluster should have five nodes. Nodes that drain or have left are no longer expected, but a failed one is.
+// The cluster should have five nodes. Nodes that drain or have left are no longer expected, but a failed one is. The
+// expected size is this node plus the join list without those that have departed, or the number of live members that do
+// not drain, whichever is larger.
 func TestDepartedMembersAreNotExpected(t *testing.T) {
 	t.Parallel()
 	table := newMemberTable(Member{Name: "self", Self: true}, time.Now)
@@ -148,7 +152,7 @@ func TestDepartedMembersAreNotExpected(t *testing.T) {
 	expect("alone", 1)
 	table.setJoinAddrs([]string{"10.0.1.1:7946", "10.0.1.2:7946", "10.0.1.3:7946", "10.0.1.4:7946"}, true)
 	expect("before it has joined", 5)
-	table.setJoinAddrs([]string{"10.0.1.1:7946"}, false)
+	table.setJoinAddrs([]string{"10.0.1.1:7946"}, false) // incomplete, so the longer list stays
 	expect("a name cannot be resolved", 5)
 
 	for i := range 4 {
@@ -212,6 +216,7 @@ var fullMeta = Meta{
 	Unreachable:  true,
 }
 
+// memberlist panics if the metadata of a node has more than 512 bytes.
 func TestLargestMetaFitsIntoMemberlist(t *testing.T) {
 	t.Parallel()
 	largest := wireMeta{

@@ -84,7 +84,7 @@ func TestMessagesUseOpenConnections(t *testing.T) {
 	for _, load := range []burst{
 		{senders: size, messages: 100, length: 1 << 10},
 		{senders: size, messages: 2, length: 60 << 10},
-		{senders: 1, messages: 1, length: 4 << 20},
+		{senders: 1, messages: 1, length: 4 << 20}, // MaxMessageBytes
 	} {
 		if got := sendAndCountConnections(load); got != open {
 			t.Errorf("messages of %d bytes have opened %d connections, want 0", load.length, got-open)
@@ -92,6 +92,7 @@ func TestMessagesUseOpenConnections(t *testing.T) {
 	}
 }
 
+// Send checks the size before it looks for the receivers, so "b" need not exist.
 func TestOversizedMessageIsCounted(t *testing.T) {
 	t.Parallel()
 	p := startPeer(t, peerOptions("a"))
@@ -103,6 +104,7 @@ func TestOversizedMessageIsCounted(t *testing.T) {
 	}
 }
 
+// The full state that members exchange has what AddState has registered. A topic from Handle has only messages.
 func TestTopicsAreNotPartOfTheFullState(t *testing.T) {
 	t.Parallel()
 	p := startPeer(t, Options{Name: "a"})

@@ -102,7 +102,7 @@ func TestPeersShareMembersAndRecords(t *testing.T) {
 	send[2](records[2].Set([]byte("old")))
 	send[2](records[2].Set([]byte("new")))
 	testutil.Eventually(t, "every peer has all records", func() bool {
-		want := "node-0=small node-1=LLLLLLLLLL node-2=new"
+		want := "node-0=small node-1=LLLLLLLLLL node-2=new" // payloads shows 10 characters of each
 		return payloads(records[0]) == want && payloads(records[1]) == want && payloads(records[2]) == want
 	})
 }
@@ -187,7 +187,7 @@ func TestPeersNoticeCrashAndRestart(t *testing.T) {
 
 	// The restarted peer has a new name and no join list, so the others must find it.
 	opts := peerOptions("node-0-again")
-	opts.Config.Bind = peers[0].Addr() // the others know this address from their join lists
+	opts.Config.Bind = peers[0].Addr() // the others keep trying this address, which is in their join lists
 	restarted := startPeer(t, opts)
 	testutil.Eventually(t, "the others join it again", func() bool {
 		return restarted.Size() == 3 && memberNames(peers[1]) == "node-0-again node-1 node-2"
@@ -201,12 +201,12 @@ func TestMemberChangesAddress(t *testing.T) {
 	peers, records, _ := startThree(t, fastProbes)
 
 	opts := peerOptions("mover", peers[0].Addr())
-	opts.Config.Bind = "0.0.0.0:0"
+	opts.Config.Bind = "0.0.0.0:0" // listens on both of its later addresses
 	opts.tune = fastProbes
 	mover := startPeer(t, opts)
 	own := newRecords("mover")
 	send := mover.AddState("records", own)
-	mover.SetMeta(func(meta *Meta) { meta.WithoutRedis = true })
+	mover.SetMeta(func(meta *Meta) { meta.WithoutRedis = true }) // some metadata, which must move with it
 	mover.Join(t.Context())
 	testutil.Eventually(t, "four members", func() bool { return peers[2].Size() == 4 && mover.Size() == 4 })
 
@@ -242,7 +242,7 @@ func TestMemberChangesAddress(t *testing.T) {
 func TestLostAddressIsNoticed(t *testing.T) {
 	t.Parallel()
 	opts := peerOptions("mover")
-	opts.Config.Bind = "0.0.0.0:0"
+	opts.Config.Bind = "0.0.0.0:0" // only such a node detects its address, and watches it
 	mover := startPeer(t, opts)
 
 	// No interface of this machine has the address 192.0.2.1.
@@ -250,7 +250,8 @@ func TestLostAddressIsNoticed(t *testing.T) {
 	moved.addr = "192.0.2.1:7946"
 	mover.instance.Store(&moved)
 
-	// sleep is the pause between two attempts. If it waited for the hour, the test would time out.
+	// sleep is the pause between two attempts, and checks the address every second. If it waited for the hour, the test
+	// would time out.
 	if !mover.joiner.sleep(time.Hour) {
 		t.Error("there is no next attempt")
 	}
@@ -288,6 +289,7 @@ func TestFailedAddressChangeIsRetried(t *testing.T) {
 	}
 }
 
+// "home" has testKey and the label "test". Each case changes one of them for the peer that tries to join it.
 func TestPeersWithWrongKeyOrLabelAreRejected(t *testing.T) {
 	t.Parallel()
 
@@ -375,6 +377,7 @@ func TestWaitForSyncWaitsForAllPeers(t *testing.T) {
 		}
 	})
 
+	// The attempt to reach the slow peer hangs for a minute (see fastGossip), so only the context ends this wait.
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
 	joining.WaitForSync(ctx)
@@ -445,7 +448,7 @@ func TestPeersNoticeLeaveWithoutAnnouncement(t *testing.T) {
 	t.Parallel()
 	peers, _, _ := startThree(t, fastProbes)
 
-	// With a canceled context, Leave shuts down without waiting for its announcement to be sent.
+	// With a canceled context, Leave shuts down without announcing it. The others find out by their probes.
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := peers[0].Leave(ctx); !errors.Is(err, context.Canceled) {
@@ -554,7 +557,7 @@ func TestPeerExportsItsMetrics(t *testing.T) {
 		"gateway_cluster_clock_offset_seconds": 1,
 		"gateway_cluster_health_score":         1,
 		"gateway_cluster_messages_total":       2, // in and out
-		"gateway_cluster_rejected_total":       5, // one for each reason
+		"gateway_cluster_rejected_total":       5, // the reasons key, busy, label, state and size
 		"gateway_cluster_dropped_total":        1,
 		"gateway_cluster_join_failures_total":  1,
 		"gateway_cluster_nodes_lost":           1,

@@ -6,7 +6,9 @@ import (
 	"time"
 )
 
-// A node reports itself as unreachable after silentChecks checks in a row at which no member had contacted it.
+// A node checks once a second whether a member has contacted it, and reports itself as unreachable after silentChecks
+// (5) checks in a row without contact. Members that it has lost may still be alive, and so keep it unreachable. Members
+// that have left do not.
 func TestNodeThatNoMemberReachesIsUnreachable(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -78,7 +78,8 @@ func TestRecordedGossipCannotBeReplayed(t *testing.T) {
 	}
 }
 
-// The number of unfinished handshakes is limited, but connections without a key must not use up that limit for good.
+// At most 256 handshakes may be unfinished (maxHandshakes in package transport). A further connection closes the oldest
+// one, so idle connections without a key cannot use up that limit for good.
 func TestIdleConnectionsDoNotKeepMembersOut(t *testing.T) {
 	t.Parallel()
 	peer := startPeer(t, peerOptions("a"))

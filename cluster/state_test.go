@@ -10,7 +10,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// If one state cannot be encoded or merged, the others are still synced.
+// If one state cannot be encoded or merged, the others are still synced. States are sent in the order of their keys, so
+// the good one comes after two that fail.
 func TestAntiEntropySkipsFailingStates(t *testing.T) {
 	t.Parallel()
 	sender := startPeer(t, Options{Name: "sender"})
@@ -36,7 +37,7 @@ func TestAntiEntropySkipsFailingStates(t *testing.T) {
 func TestMalformedMessageIsLogged(t *testing.T) {
 	t.Parallel()
 	peer, logs := startWithLog(t, Options{Name: "a"})
-	truncated := []byte{wire.Version, 1}
+	truncated := []byte{wire.Version, 1} // announces a topic of one byte, and ends
 
 	peer.dispatch(truncated)
 
@@ -50,7 +51,7 @@ func TestAddStatePanicsOnInvalidKey(t *testing.T) {
 	peer := startPeer(t, Options{Name: "a"})
 	peer.AddState("taken", &blob{})
 
-	tooLong := string(make([]byte, 256))
+	tooLong := string(make([]byte, 256)) // more than maxTopic, which is 255
 	for _, key := range []string{"", "taken", tooLong} {
 		t.Run(testutil.CaseName(len(key), "bytes"), func(t *testing.T) {
 			defer func() {
@@ -76,7 +77,7 @@ func TestReceiveCopiesAndNeverBlocks(t *testing.T) {
 	receiver.NotifyMsg(msg)
 	clear(msg)
 
-	// Of twice as many messages as the inbox holds, about half are dropped.
+	// Of twice as many messages as the inbox holds (inboxSize), half are dropped, give or take the first message.
 	for range 2 * inboxSize {
 		receiver.NotifyMsg([]byte{wire.Version})
 	}
@@ -96,7 +97,8 @@ func TestInboxIsBounded(t *testing.T) {
 	peer.AddState("k", slow)
 	receiver := delegate{p: peer}
 
-	// While Merge is blocked, 20 messages of 4 MiB arrive. The inbox of 16 MiB has room for at most 4 of them.
+	// While Merge is blocked, 20 messages of just over 4 MiB arrive. Merge holds at most one of them, and the inbox of
+	// 16 MiB (maxInboxBytes) has room for three.
 	large := appendEnvelope([]byte{wire.Version}, envelope{topic: "k", data: make([]byte, MaxMessageBytes)})
 	for range 20 {
 		receiver.NotifyMsg(large)
@@ -127,10 +129,10 @@ func TestSendReachesNamedMembersOnly(t *testing.T) {
 		p.AddState("k", &received[i])
 	}
 
-	peers[0].Send([]string{"node-2", "gone"}, "k", []byte("for node-2"))
+	peers[0].Send([]string{"node-2", "gone"}, "k", []byte("for node-2")) // "gone" is no member, and is skipped
 	testutil.Eventually(t, "the member has the message", func() bool { return received[2].has("for node-2") })
 
-	// Messages arrive in order. Once node-1 has this one, it would also have the first.
+	// Messages to one member share a connection. So once node-1 has this one, it would also have the first.
 	peers[0].Send([]string{"node-1"}, "k", []byte("for node-1"))
 	testutil.Eventually(t, "the other member has the next one", func() bool { return received[1].has("for node-1") })
 	if received[1].has("for node-2") {
@@ -138,6 +140,7 @@ func TestSendReachesNamedMembersOnly(t *testing.T) {
 	}
 }
 
+// A message is a version byte and any number of envelopes. Each is a topic and data, both with their length in front.
 func TestDecodeEnvelopes(t *testing.T) {
 	t.Parallel()
 	envelopes := []envelope{{topic: "a", data: []byte("1")}, {topic: "b", data: []byte{}}}

@@ -59,7 +59,8 @@ func TestPacketAfterReconnectUsesNewConnection(t *testing.T) {
 	}
 }
 
-// An old sender whose idle timeout fires just after Reconnect must not remove the new one, or shutdown would hang.
+// Each address has one sender, which removes itself when it has been idle for a minute. An old sender whose timeout
+// fires just after Reconnect must not remove the new one, or shutdown would hang.
 func TestIdleSenderRemovesOnlyItself(t *testing.T) {
 	t.Parallel()
 	transport := listen(t)
@@ -101,7 +102,8 @@ func TestHangingReceiverDelaysNoOtherMember(t *testing.T) {
 	var dropped atomic.Int64
 	sender.onDrop = func() { dropped.Add(1) }
 
-	// Of 64 packets of 1 MiB, the queue keeps 8. The rest of the allowance is for the kernel's buffers.
+	// The queue for one address holds 8 MiB (maxQueuedBytes), and the packets have 1 MiB each. The rest of the 32 that
+	// may be kept is an allowance for the kernel's buffers.
 	const sent, kept = 64, 32
 	packet := make([]byte, 1<<20)
 	for range sent {
