@@ -39,6 +39,7 @@ func TestLogConfigValidate(t *testing.T) {
 		"access_sample_ratio: must be between 0 and 1, got -1")
 	f(LogConfig{Level: "info", Access: "all", AccessSampleRatio: math.NaN()},
 		"access_sample_ratio: must be between 0 and 1, got NaN")
+	// All problems are reported at once.
 	f(LogConfig{},
 		`level: must be one of debug, info, warn, error, got ""`+"\n"+`access: must be one of all, errors, off, got ""`)
 }

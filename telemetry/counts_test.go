@@ -60,7 +60,7 @@ func TestSampleInterpolatesP99(t *testing.T) {
 	}
 	expectP99(0)
 
-	// The 99th request is the first of two between 250 and 500 ms. Rounding up to a power of two would give 524 ms.
+	// The 99th request is the first of two in the bucket from 250 to 500 ms, so the result is the middle of that.
 	observe("/fast", 98, time.Millisecond)
 	observe("/slow", 1, 289*time.Millisecond)
 	observe("/slow", 1, 400*time.Millisecond)
@@ -74,7 +74,7 @@ func TestSampleInterpolatesP99(t *testing.T) {
 	observe("/fast", 1, 500*time.Microsecond)
 	expectP99(495 * time.Microsecond)
 
-	// The bucket ends at 2.5 s, but no request took as long.
+	// The bucket from 1 to 2.5 s would give 2.485 s, but no request took as long.
 	observe("/slow", 100, 1600*time.Millisecond)
 	expectP99(1600 * time.Millisecond)
 
@@ -87,7 +87,7 @@ func TestSampleInterpolatesP99(t *testing.T) {
 
 // This test is not parallel, because it counts allocations.
 func TestSampleDoesNotReadHistogramsOfIdleRoutes(t *testing.T) {
-	const routes = 2000
+	const routes = 2000 // so many that the fixed cost of a sample does not matter
 	requests := NewRequests(prometheus.NewRegistry())
 	for i := range routes {
 		requests.Route(strconv.Itoa(i)).Observe("GET", 200, time.Millisecond, "")
@@ -109,7 +109,7 @@ func TestOneCallerGivesUpOnlyOnceInARow(t *testing.T) {
 
 	for _, caller := range []string{"eve", "eve", "eve", "ann", "eve"} {
 		route.CountGivenUp(caller)
-		route.Observe("GET", 499, time.Second, "")
+		route.Observe("GET", 499, time.Second, "") // Sample leaves out a route without requests
 	}
 
 	if byRoute, _ := requests.Sample(); byRoute["/a"].GivenUp != 3 { // eve, ann, and eve again

@@ -22,7 +22,7 @@ import (
 func TestLoggerWritesJSONWithUTCTime(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
-	at := time.Date(2026, 1, 2, 4, 4, 5, 67_000_000, time.FixedZone("CET", 3600))
+	at := time.Date(2026, 1, 2, 4, 4, 5, 67_000_000, time.FixedZone("CET", 3600)) // an hour ahead of UTC
 	log := newLogger(&out, NewLogLevel(LogConfig{Level: "info"}), func() time.Time { return at })
 
 	log.Debug().Msg("unseen")
@@ -149,6 +149,7 @@ func TestLogWriterBatches(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		out := newOpenWriter()
+		// Lines wait for flushDelay, unless the buffer is half full. 100 of 1000 lines are well below that.
 		log := NewLogWriter(out, 1000, prometheus.NewRegistry())
 
 		var want strings.Builder
@@ -197,7 +198,8 @@ func TestLogWriterNeverBlocksAndCountsDrops(t *testing.T) {
 	})
 }
 
-// A flood of access log lines does not cause other log lines to be dropped.
+// A flood of access log lines does not cause other log lines to be dropped: PriorityWriter may add priorityReserve
+// (256) lines to a full buffer.
 func TestLogWriterReservesSpaceForEvents(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -225,6 +227,7 @@ func TestLogWriterReservesSpaceForEvents(t *testing.T) {
 	})
 }
 
+// Other lines wait for flushDelay, which is 10 ms, so that they form a batch.
 func TestEventsAreWrittenWithoutDelay(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

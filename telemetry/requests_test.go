@@ -86,6 +86,7 @@ func TestErrorsAreZeroBeforeTheFirst(t *testing.T) {
 	observeAndExpectErrors(404, "1")
 }
 
+// The buckets are cumulative: a request of 3 ms counts in each one whose bound is at least that.
 func TestDurationAndInFlightAreExported(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
@@ -144,6 +145,7 @@ func TestRetainDeletesTheSeriesOfRemovedRoutes(t *testing.T) {
 
 	want := []string{
 		`http_requests_total{method="GET",route="/kept",status="2xx"} 2`,
+		// The series of errors exists before the first error.
 		`http_requests_total{method="GET",route="/kept",status="5xx"} 0`,
 	}
 	if got := scrapeLines(t, reg, "http_requests_total"); !slices.Equal(got, want) {
@@ -233,7 +235,7 @@ func TestDurationBucketsFitObjectives(t *testing.T) {
 	t.Parallel()
 	bounds := durationBuckets[:]
 
-	// From 1 to 100 ms, each bound is at most 1.5 times the previous one.
+	// From 1 to 100 ms, each bound is at most 1.5 times the previous one. 1.51 allows for rounding.
 	for i := 1; i < len(bounds); i++ {
 		previous, bound := bounds[i-1], bounds[i]
 		if bound > .001 && bound <= .1 && bound > 1.51*previous {

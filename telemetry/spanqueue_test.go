@@ -28,7 +28,8 @@ func newHangingCollector(tb testing.TB) (server *httptest.Server, reached chan s
 	return server, reached
 }
 
-// If nothing listens at the endpoint, each span is counted as dropped, and the failure is logged only once.
+// If nothing listens at the endpoint, each span is counted as dropped. Many batches fail, but the log gets only one
+// line per minute.
 func TestDeadCollector(t *testing.T) {
 	t.Setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "10") // ms; by default, the exporter retries each batch for ten seconds
 
@@ -59,7 +60,7 @@ func TestSlowCollector(t *testing.T) {
 	server, reached := newHangingCollector(t)
 	tracing := newTracing(t, server.URL)
 
-	// The first batch leaves the queue, and hangs.
+	// A full batch leaves the queue at once, and hangs.
 	tracing.traceRequests(maxBatchSpans)
 	<-reached
 
@@ -119,6 +120,7 @@ func TestFaultyCollectors(t *testing.T) {
 		collector:   func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(500) },
 		wantDropped: 10,
 	})
+	// An hour is longer than the exporter keeps retrying.
 	f("busy for long", testCase{
 		collector: func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Retry-After", "3600")
@@ -188,6 +190,7 @@ func TestSwitchingTracingOnAndOffLosesNoSpan(t *testing.T) {
 		t.Error("the queue runs although tracing has never been on")
 	}
 
+	// Each round has one span that starts while tracing is on, and ends while it is off. Only those are exported.
 	const reloads = 50
 	for range reloads {
 		on := configure(t, traces, TraceConfig{Endpoint: collector.URL, SampleRatio: new(1.0)})

@@ -161,6 +161,7 @@ func TestSpanIsNamedAfterItsRouteAndFailsOnlyOn5xx(t *testing.T) {
 		wantErrorType: "500",
 		wantStatus:    codes.Error,
 	})
+	// An unknown method is replaced, so that clients cannot invent span names.
 	f(testCase{end: SpanEnd{Method: "BREW", Route: "/a", Status: 200}, wantName: "HTTP /a", wantStatus: codes.Unset})
 }
 
@@ -246,7 +247,7 @@ func TestTraceContextOfTheCallerIsContinued(t *testing.T) {
 func TestSampleRatioAppliesUnlessTheParentDecides(t *testing.T) {
 	t.Parallel()
 	const requests = 4000
-	const byRatio = requests / 4
+	const byRatio = requests / 4 // the sample ratio is 0.25
 	tracing := newSampledTracing(t, newCollector(t).URL, 0.25)
 
 	always := func(parent string) func() string { return func() string { return parent } }
@@ -318,6 +319,7 @@ func TestForcedFlagIsNotPassedOn(t *testing.T) {
 	f(testCase{random: 0.5, trusted: true, wantFlags: "01"})
 }
 
+// A step is slow from MinStepDuration on, which is 5 ms. Its last argument is the type of its error, if it has failed.
 func TestOnlySlowOrFailedStepsBecomeSpans(t *testing.T) {
 	t.Parallel()
 	collector := newCollector(t)

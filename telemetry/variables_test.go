@@ -54,6 +54,7 @@ func TestHostedCollector(t *testing.T) {
 			log := traceWithVariables(t, file, nil,
 				"OTEL_EXPORTER_OTLP_ENDPOINT="+collector.URL+"/otlp",
 				"OTEL_EXPORTER_OTLP_CERTIFICATE="+caFile,
+				// The second header has no "=", so the SDK warns about it. It could be a secret.
 				"OTEL_EXPORTER_OTLP_HEADERS=Authorization=Basic%20a,malformed-secret",
 				"OTEL_EXPORTER_OTLP_COMPRESSION=gzip",
 				"OTEL_SERVICE_NAME=edge",
@@ -214,7 +215,7 @@ func TestOffWinsOverTheEndpointVariable(t *testing.T) {
 	}
 }
 
-// The exporter reads this variable itself, and needs a URL with a scheme.
+// Unlike OTEL_EXPORTER_OTLP_ENDPOINT, this variable is read by the exporter itself, which needs a URL with a scheme.
 func TestInvalidTracesEndpointIsReported(t *testing.T) {
 	file := TraceConfig{Endpoint: newCollector(t).URL}
 
