@@ -60,7 +60,7 @@ func TestBudgetsShareOneMetric(t *testing.T) {
 	second := New("a", Quarter(8), registry)
 	other := New("b", Quarter(8), registry)
 
-	// Of 8 units, a client may hold 2.
+	// Of 8 units, a client may hold a quarter, so 3 are too many.
 	_ = first.Acquire(client, 3)
 	_ = second.Acquire(client, 3)
 	_ = other.Acquire(client, 9) // above the total, which is not the client's fault

@@ -13,7 +13,8 @@ import (
 // anyClient is a client to which no limit per client applies.
 var anyClient netip.Addr
 
-// fill takes one unit after the other for an upstream until it is refused, and returns how many it has got.
+// fill takes one unit after the other for an upstream until it is refused, and returns how many it has got. With a
+// single upstream, that is seven eighths of the total, unless the bulkhead does not apply to it.
 func fill(budget *Budget, upstream string) (units int) {
 	for budget.AcquireFor(anyClient, upstream, 1) == nil {
 		units++
@@ -21,6 +22,8 @@ func fill(budget *Budget, upstream string) (units int) {
 	return units
 }
 
+// The bulkhead keeps the last eighth of a budget from any one upstream, so that one that hangs leaves room for the
+// others.
 func TestShareOfAnUpstream(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -45,7 +48,9 @@ func TestShareOfAnUpstream(t *testing.T) {
 	}
 }
 
-// These are the numbers in the package comment, and in docs/concepts/circuit-breakers.md.
+// Each upstream takes all that it can get, and never releases it. It may hold up to 56 * free² / total units (see
+// threshold), so the first leaves an eighth, and each later one a growing part of the rest. These are the numbers in
+// the package comment, and in docs/concepts/circuit-breakers.md.
 func TestUpstreamsThatHangOneAfterTheOtherLeaveRoom(t *testing.T) {
 	t.Parallel()
 	budget := New("test", Limit{Total: 1843}, nil)
@@ -61,6 +66,8 @@ func TestUpstreamsThatHangOneAfterTheOtherLeaveRoom(t *testing.T) {
 	}
 }
 
+// However the units are divided between an upstream and the others, the bulkhead refuses nothing while an eighth of the
+// budget stays free.
 func TestNothingIsRefusedBelowSevenEighths(t *testing.T) {
 	t.Parallel()
 	for total := 8; total <= 100; total++ {
@@ -88,14 +95,15 @@ func TestLargeRequestDoesNotTakeTheLastEighth(t *testing.T) {
 	}
 }
 
-// These are the numbers in the package comment.
+// An upstream may hold up to 56 * free² / total units (see threshold). With 1843 units and three upstreams, that is
+// reached at 569 each. These are the numbers in the package comment.
 func TestUpstreamsThatHangTogetherGetEqualShares(t *testing.T) {
 	t.Parallel()
 	budget := New("test", Limit{Total: 1843}, nil)
 
 	// Three upstreams take turns at asking for a unit, and never release one.
 	held := make([]int, 3)
-	for i := range 3000 {
+	for i := range 3000 { // more than the budget has
 		if budget.AcquireFor(anyClient, fmt.Sprint("service-", i%3), 1) == nil {
 			held[i%3]++
 		}
@@ -106,7 +114,9 @@ func TestUpstreamsThatHangTogetherGetEqualShares(t *testing.T) {
 	}
 }
 
-// In each case, the shop fills its share beside 600 of 800 units that others have held for an hour.
+// In each case, the shop fills its share beside 600 of 800 units that others have held for an hour. A refused upstream
+// is blamed if it holds its units for minCulpritAge (1 s) on average, and otherwise the one that holds the most. Nobody
+// is blamed if even more units count for no upstream.
 func TestCulpritOfARefusal(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -143,7 +153,7 @@ func TestCulpritOfARefusal(t *testing.T) {
 				}
 				time.Sleep(time.Hour)
 
-				// Each unit is replaced a hundred times.
+				// Each unit is replaced a hundred times, so that the estimate of their age settles at shopHolds.
 				units := fill(budget, "shop")
 				for range 100 * units {
 					time.Sleep(test.shopHolds / time.Duration(units))
@@ -159,7 +169,9 @@ func TestCulpritOfARefusal(t *testing.T) {
 	}
 }
 
-// The blog has held one unit for an hour, but all its others are new. So the shop, which really hangs, is blamed.
+// The blog has held one unit for an hour, but all its others are new. That one must not raise their mean age to
+// minCulpritAge (1 s), from which the blog would be blamed for its own refusal. So the shop, which holds the most, is
+// blamed.
 func TestBurstBesideAnOldStreamIsNotBlamed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -184,6 +196,7 @@ func TestOnlyUpstreamIsNotBlamed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		budget := New("test", Limit{Total: 800, OnlyUpstream: "shop"}, nil)
+		// More than the seven eighths of other upstreams. The bulkhead refuses "login" before the last 20 are gone.
 		if err := budget.AcquireFor(anyClient, "shop", 780); err != nil {
 			t.Fatal(err)
 		}
@@ -197,11 +210,12 @@ func TestOnlyUpstreamIsNotBlamed(t *testing.T) {
 	})
 }
 
-// After a reload, more can be in use than the new limit allows.
+// After a reload, more can be in use than the new limit allows. The threshold of the bulkhead squares what is free, so
+// a negative number must not look like plenty of room.
 func TestOverdrawnBudgetHasNoRoomForATransfer(t *testing.T) {
 	t.Parallel()
 	budget := New("test", Limit{Total: 800}, nil)
-	fill(budget, "shop")
+	fill(budget, "shop")       // 700 units
 	budget.Force(anyClient, 1) // a unit without an upstream
 
 	budget.SetLimit(Limit{Total: 8})

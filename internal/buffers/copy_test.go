@@ -26,8 +26,8 @@ func (p *parts) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// The buffer grows from 2 over 16 to 64 KiB while reads fill it, and shrinks to fit a smaller read.
-// The tests of Copy are not parallel, because they share its buffers.
+// The buffers have 2, 16 and 64 KiB. Copy starts with the smallest. After each read, it takes the smallest that this
+// read would fill less than half. The tests of Copy are not parallel, because they share its buffers.
 func TestCopyHasALargeBufferOnlyForLargeParts(t *testing.T) {
 	type testCase struct {
 		sizes   []int // the most bytes that each Read returns
@@ -48,6 +48,7 @@ func TestCopyHasALargeBufferOnlyForLargeParts(t *testing.T) {
 	const event, much = 100, 1 << 20 // bytes
 	f("small parts", testCase{sizes: []int{event, event}, wantKiB: []int{2, 2}})
 	f("large parts", testCase{sizes: []int{much, much, much, much}, wantKiB: []int{2, 16, 64, 64}})
+	// 4000 bytes are more than half of 2 KiB, but less than half of 16.
 	f("large then small", testCase{sizes: []int{much, much, 4000, event, event}, wantKiB: []int{2, 16, 64, 16, 2}})
 
 	// While other copies hold all large buffers, the medium one has to do.
@@ -58,7 +59,7 @@ func TestCopyHasALargeBufferOnlyForLargeParts(t *testing.T) {
 }
 
 func TestCopyReportsItsEndAndReturnsItsBuffer(t *testing.T) {
-	text := strings.Repeat("0123456789", 20_000)
+	text := strings.Repeat("0123456789", 20_000) // 200 kB, so that Copy gets to a large buffer
 	failure := errors.New("failure")
 
 	type testCase struct {

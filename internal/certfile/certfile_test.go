@@ -43,7 +43,7 @@ func TestReloaderReloadsFiles(t *testing.T) {
 	}
 
 	// The next check finds the same files.
-	reloader.lastCheck = time.Time{}
+	reloader.lastCheck = time.Time{} // or it would check only once a second
 	nameInUse()
 	if len(reports) != 1 {
 		t.Errorf("the same fault is reported again: %v", reports)

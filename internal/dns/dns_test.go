@@ -18,8 +18,8 @@ import (
 func TestLookupWaitsBrieflyAndThenUsesThePreviousAnswer(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const staleDelay = 50 * time.Millisecond
-		const timeout = 200 * time.Millisecond
+		const staleDelay = 50 * time.Millisecond // how long a caller waits for DNS if there is a previous address
+		const timeout = 200 * time.Millisecond   // the deadline of each caller
 
 		// Each DNS query hangs until the test sends its answer: an address, or else the text of an error.
 		answers := make(chan string, 1)
@@ -91,7 +91,8 @@ func TestSlowDNSDoesNotLeadToFormerAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		movedAt := time.Now().Add(time.Minute)
 
-		// Each answer comes just too late for the caller who has asked. Only the refresh in the background can help.
+		// Each answer takes 60 ms, and a caller takes the previous one after a StaleDelay of 50 ms. So only the refresh
+		// in the background, every RefreshInterval (5 s), can bring the new address.
 		slowLookup := func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			deadline.Sleep(ctx, 60*time.Millisecond)
 			if time.Now().Before(movedAt) {
@@ -122,7 +123,7 @@ func TestDialerUsesLastKnownAddressWhileDNSIsDown(t *testing.T) {
 				// DNS is down for an hour. After that, the name moves to another address.
 				downAt := time.Now().Add(time.Minute)
 				upAt := downAt.Add(time.Hour)
-				movedAt := upAt.Add(time.Minute + time.Second) // between two background lookups
+				movedAt := upAt.Add(time.Minute + time.Second) // between two background lookups, which are 5 s apart
 				lookUp := func(ctx context.Context, _ string) ([]netip.Addr, error) {
 					switch now := time.Now(); {
 					case now.After(downAt) && now.Before(upAt):
@@ -182,7 +183,7 @@ func TestDialerTriesEveryAddress(t *testing.T) {
 			return nil, io.EOF
 		})
 
-		// Only the address that hangs costs time.
+		// Only the address that hangs costs time: the next attempt starts after attemptDelay, which is 250 ms.
 		start := time.Now()
 		_, err := dial(t.Context(), "tcp", "redis:1")
 		if err != nil || time.Since(start) != attemptDelay {

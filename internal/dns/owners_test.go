@@ -135,7 +135,8 @@ func TestDialerUsesOldAddressOnlyForItsOwnService(t *testing.T) {
 					t.Errorf("after the outage, got unresolved: %v", resolver.Unresolved())
 				}
 
-				// Another container gets the address, which the next reverse lookup shows.
+				// Another container gets the address. The next refresh fails, and its reverse lookup shows the new
+				// owner.
 				host.set(hostState{container: "stranger"})
 				time.Sleep(RefreshInterval + time.Second)
 				expectConnects("with a new owner", false)
@@ -155,7 +156,8 @@ func TestDialerUsesOldAddressOnlyForItsOwnService(t *testing.T) {
 	}
 }
 
-// To notice a new owner, the resolver must have learned the name of the old one, even if it failed to at first.
+// To notice a new owner, the resolver must have learned the name of the old one, even if it failed to at first. Each
+// sleep covers one refresh in the background.
 func TestLostReverseLookupIsRepeated(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -163,6 +165,7 @@ func TestLostReverseLookupIsRepeated(t *testing.T) {
 		resolver := host.newResolver(Options{})
 		defer resolver.Close()
 		name := resolver.Watch("web", func() {})
+		// The first refresh gets the address, but its reverse lookup fails.
 		time.Sleep(RefreshInterval + time.Second)
 
 		// Reverse lookups work again. Later, another container takes the address, which "web" must then lose.
@@ -177,7 +180,8 @@ func TestLostReverseLookupIsRepeated(t *testing.T) {
 	})
 }
 
-// A Redis Cluster can name a server that is removed later.
+// A Redis Cluster can name a server that is removed later. Its name then never resolves, but is reported only for
+// recentUse (a minute) after somebody has asked for it.
 func TestUnusedNameIsNotReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -237,7 +241,9 @@ func (d *scriptedDNS) newResolver() *Resolver {
 	})
 }
 
-// The name has the addresses 10.0.0.1 and 10.0.0.2, with a connection to each.
+// The name has the addresses 10.0.0.1 and 10.0.0.2, with a connection to each. Each case changes what DNS says, and
+// then there is one more lookup. A failed lookup keeps the addresses, unless one has a new owner or the name is gone.
+// Connections to a former address are closed only if lookups have failed before.
 func TestWhichAddressesAndConnectionsStay(t *testing.T) {
 	t.Parallel()
 	notFound := &net.DNSError{Err: "no such host", IsNotFound: true}
@@ -254,7 +260,7 @@ func TestWhichAddressesAndConnectionsStay(t *testing.T) {
 			name: "one address has a new owner",
 			change: func(server *scriptedDNS, _ func()) {
 				server.set(dnsAnswer{err: errServerFailure, owners: map[string]string{"10.0.0.1": "billing"}})
-				time.Sleep(time.Minute)
+				time.Sleep(time.Minute) // the refreshes in the background check the owners
 			},
 			wantAddrs: []string{"10.0.0.2"},
 			wantOpen:  []string{"10.0.0.2"},
@@ -291,7 +297,7 @@ func TestWhichAddressesAndConnectionsStay(t *testing.T) {
 			change: func(server *scriptedDNS, lookUp func()) {
 				server.set(dnsAnswer{err: notFound})
 				lookUp()
-				time.Sleep(3 * time.Second) // more than minNotFoundGap
+				time.Sleep(3 * time.Second) // more than minNotFoundGap, which is 2.5 s
 			},
 			wantErr: "lookup : no such host",
 		},
@@ -334,7 +340,8 @@ func TestWhichAddressesAndConnectionsStay(t *testing.T) {
 	}
 }
 
-// Go's resolver would go on to the next search domain after REFUSED, and report its "no such host".
+// Go's resolver would go on to the next search domain after REFUSED, and report its "no such host". So dialNameServer
+// turns REFUSED into SERVFAIL.
 func TestRefusalCountsAsServerFailure(t *testing.T) {
 	t.Parallel()
 	server, err := net.ListenPacket("udp", "127.0.0.1:0")

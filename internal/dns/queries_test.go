@@ -178,7 +178,9 @@ func joinSorted(addrs []netip.Addr) string {
 	return strings.Join(texts, " ")
 }
 
-// With lost AAAA queries, a lookup takes much longer than a client of Redis waits for a connection.
+// With lost AAAA queries, a lookup takes much longer (10 s) than a client of Redis waits for a connection (100 ms). A
+// failed dial makes the resolver distrust the known addresses until a lookup succeeds. The answer to the A query alone
+// must end that, or no dial would ever work again.
 func TestDialsFollowANameWhoseLookupsStayPartial(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -356,6 +358,7 @@ func TestLookupsWithFailedQueriesKeepKnownAddresses(t *testing.T) {
 		t.Run("a distrusted address is not kept", func(t *testing.T) {
 			name, lookUpIn := newNameWithZones(t)
 			lookUpIn(dualStack)
+			// As after a failed dial to this port.
 			name.distrust("6379")
 			lookUpIn(zone{shopA: lost, shopAAAA: "fd00::2"})
 			if got := joinSorted(name.State().Addrs); got != "fd00::2" {
@@ -368,6 +371,8 @@ func TestLookupsWithFailedQueriesKeepKnownAddresses(t *testing.T) {
 			lookUpIn(dualStack)
 			conn := newFakeConn("10.0.0.1")
 			name.conns[conn] = netip.MustParseAddr("10.0.0.1")
+			// The last answer was partial, and so is the next. That must not count as a recovery from a failure, which
+			// closes the connections to former addresses.
 			name.state.Err = &PartialError{Answered: name.state.Addrs[:1]}
 			name.state.StartedAt = time.Now().Add(time.Hour) // never overdue, however busy the machine is
 

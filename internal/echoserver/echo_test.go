@@ -129,6 +129,7 @@ func TestBodyIsEchoedAsTextOrBase64(t *testing.T) {
 	}
 }
 
+// Each parameter can also be a header, such as X-Echo-Status. The query wins over the header.
 func TestRequestChoosesStatusAndSize(t *testing.T) {
 	t.Parallel()
 	_, web := startEcho(t)
@@ -249,7 +250,8 @@ func TestMalformedAndHalfClosed(t *testing.T) {
 	f("half_close=after", "\r\n\r\nid-7") // a response whose body is the request ID
 }
 
-// With fail=N, the first N requests for a path fail.
+// With fail=N, the first N requests for a path fail, with 503 unless they name another status. All requests here have
+// the request ID "same".
 func TestFailThenSucceed(t *testing.T) {
 	t.Parallel()
 	server, web := startEcho(t)
@@ -291,7 +293,7 @@ func TestFailSwitchFailsAllRequestsUntilHealed(t *testing.T) {
 
 	expect("GET", "/x", 200)
 
-	// Invalid requests do not flip the switch.
+	// Invalid requests do not flip the switch: one without a failure, one with an impossible status, and a GET.
 	expect("POST", "/_fail", 400)
 	expect("POST", "/_fail?status=9", 400)
 	expect("GET", "/_fail?status=503", 405)

@@ -24,6 +24,7 @@ func add(m *Map[string], size int, key string) {
 
 func has(m *Map[string], key string) bool { return m.Get([]byte(key)) == key }
 
+// Values are evicted from the largest group, so Ann's stays although it is the oldest and is never used.
 func TestFloodEvictsOnlyItsOwnGroup(t *testing.T) {
 	t.Parallel()
 	const size = 100
@@ -39,6 +40,7 @@ func TestFloodEvictsOnlyItsOwnGroup(t *testing.T) {
 	}
 }
 
+// Eviction spares a value that was used since it last looked at it. Use counts as such a use, and Get does not.
 func TestOnlyUseProtectsAValue(t *testing.T) {
 	t.Parallel()
 	const size = 100
@@ -73,7 +75,7 @@ func TestMapGrowsForPinnedValuesAndShrinksAgain(t *testing.T) {
 		}
 	}
 
-	// Once nothing is pinned, each addition evicts up to two values.
+	// Once nothing is pinned, each addition evicts up to two values. So 300 additions remove an excess of up to 300.
 	for i := range pinned {
 		m.Add("users", fmt.Sprint("later ", i), "")
 		m.Trim(size, func(string) Worth { return Useful }, func(string) {})
@@ -87,7 +89,7 @@ func TestDeletingTheLargestGroupMakesAnotherOneEvict(t *testing.T) {
 	t.Parallel()
 	m := New[string]()
 	for _, key := range []string{"small 1", "medium 1", "medium 2", "large 1", "large 2", "large 3"} {
-		add(m, 10, key)
+		add(m, 10, key) // room for all six
 	}
 
 	for key := range m.All() {

@@ -32,8 +32,9 @@ func TestCapacityIsMeasured(t *testing.T) {
 	}
 
 	f("empty", message{}, 0)
-	f("large elements", message{numbers: make([]uint32, 1, 5)}, 5*4)
+	f("large elements", message{numbers: make([]uint32, 1, 5)}, 5*4) // a capacity of 5, and 4 bytes each
 	f("a nested struct", message{first: pair{value: make([]byte, 0, 7)}}, 7)
+	// The two pairs of used, and their key and value.
 	f("a truncated slice", message{pairs: used[:0]}, 2*pairSize+10+1000)
 	f("an ignored pointer", message{next: &message{pairs: used}}, 0)
 }

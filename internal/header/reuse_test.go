@@ -21,8 +21,8 @@ func liveHeapBytes() int {
 // A server reuses one request per connection, and Reset keeps its buffers. Without trimming, one large request would
 // cost memory for as long as its connection is open. The test is not parallel, because it measures the whole heap.
 func TestTrimmedRequestKeepsNoLargeBuffer(t *testing.T) {
-	const connections = 20 // so that other changes of the heap do not matter
-	large := strings.Repeat("x", 8*maxReusedBytes)
+	const connections = 20                         // so that other changes of the heap do not matter
+	large := strings.Repeat("x", 8*maxReusedBytes) // a request may keep maxReusedBytes, which is 32 KiB
 
 	f := func(name string, grow func(*fasthttp.Request)) {
 		t.Helper()

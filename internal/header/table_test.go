@@ -24,7 +24,7 @@ func TestClassOfIgnoresCaseAndPunctuation(t *testing.T) {
 		"X-Real-IP2":              0,
 		"Accept":                  0,
 		"":                        0,
-		strings.Repeat("x", 1000): 0,
+		strings.Repeat("x", 1000): 0, // longer than the buffer of 64 bytes in ClassOf
 	} {
 		t.Run(testutil.CaseName(name), func(t *testing.T) {
 			if got := ClassOf(name); got != want {
@@ -46,6 +46,8 @@ func TestEachHeaderInTheTableIsFound(t *testing.T) {
 	}
 }
 
+// A name counts if it has a part such as auth, token, key or -user, whatever its case and punctuation. Names that begin
+// with Sec- do not, because browsers send them by themselves.
 func TestIsCredential(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]bool{
@@ -112,7 +114,8 @@ func TestFieldsDoesNotParseCookies(t *testing.T) {
 	}
 }
 
-// The gateway accepts these headers from a trusted proxy, so our load balancers must strip them from client requests.
+// URL overrides, such as X-Original-URL, can make an upstream see another URL. The gateway accepts them from a trusted
+// proxy, so the load balancers that we ship or describe must strip them from client requests.
 func TestLoadBalancersRemoveURLOverrides(t *testing.T) {
 	t.Parallel()
 	read := func(path string) string {

@@ -79,9 +79,10 @@ func TestMeterFindsTheNumberAtItsPath(t *testing.T) {
 	f(testCase{path: "total", body: `{"total":[7]}`})
 	f(testCase{path: "total", body: `<html>{"total":7}</html>`})
 	f(testCase{path: "total", body: ``})
-	f(testCase{path: "total", body: `{"total":1e300}`, want: math.MaxInt32 * 1024, wantFound: true})
+	f(testCase{path: "total", body: `{"total":1e300}`, want: math.MaxInt32 * 1024, wantFound: true}) // maxValue
 
-	// In streams, the largest number counts.
+	// In streams (JSON lines, server-sent events, or an array of documents), the largest number counts. Of events, only
+	// the lines that begin with "data:" are read.
 	f(testCase{
 		path:      "eval_count",
 		body:      "{\"done\":false}\n{\"done\":true,\"eval_count\":12}\n",

@@ -35,7 +35,7 @@ func TestMonitorThreadHasTimerAfterEachCall(t *testing.T) {
 				conn.Write([]byte("x"))
 			}
 
-			// After a pause, it does.
+			// After a pause, it does. It is renewed once more for the last call, so that takes two periods.
 			time.Sleep(2 * maxMonitorSleep)
 			synctest.Wait()
 			if hasMonitorTimer.Load() {

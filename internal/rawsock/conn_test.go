@@ -17,7 +17,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// large exceeds the socket buffers, so a write of this size blocks.
+// large exceeds the socket buffers, which connect sets to 128 KiB. So a write of this size is partial, and blocks.
 const large = 8 << 20
 
 // connect returns a wrapped connection and its other end.

@@ -2,6 +2,7 @@ package reqvalue
 
 import "testing"
 
+// As on most servers, + is a space, each valid escape is decoded once, and an invalid one stays as it is.
 func TestParameterIsDecodedBesideInvalidEscapes(t *testing.T) {
 	t.Parallel()
 	for value, want := range map[string]string{

@@ -89,6 +89,7 @@ func TestReadingReencryptsWithTheFirstKey(t *testing.T) {
 	expectReadable(t, original, "a")
 }
 
+// The name of a value is authenticated with it, so even an intact value is unreadable under another name.
 func TestTamperedValuesAreUnreadable(t *testing.T) {
 	t.Parallel()
 	backend := memory{}

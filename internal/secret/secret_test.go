@@ -11,6 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// Everything before the last @ is masked. So is each part after the host that has at least 16 characters
+// (minTokenLength), among them a digit or an upper-case letter.
 func TestInURLMasksPasswordsAndTokens(t *testing.T) {
 	t.Parallel()
 	f := func(text, want string) {

@@ -65,7 +65,7 @@ func decode(text string, lookup Lookup) (settings, *Document, error) {
 	return s, document, err
 }
 
-// Each document is equivalent to a simpler one.
+// Each document decodes to the same settings as a simpler one.
 func TestOrdinaryYAML(t *testing.T) {
 	t.Parallel()
 	variables := env(map[string]string{
@@ -99,6 +99,7 @@ func TestOrdinaryYAML(t *testing.T) {
 	f("routes: [{stream: FALSE}]", "routes: [{stream: no}]")
 	f("server: {host: on}", `server: {host: "on"}`)
 	f("routes: [{headers: {X-Debug: off}}]", `routes: [{headers: {X-Debug: "off"}}]`)
+	// The key access has the tag is:"off", so false means "off" for it. For another text, it stays as written.
 	f("server: {access: False}", "server: {access: off}")
 	f("server: {host: False}", `server: {host: "False"}`)
 
@@ -168,6 +169,7 @@ func TestAmbiguousYAML(t *testing.T) {
 	f("server: {ratio: .nan}", `server.ratio: must be a number, got ".nan" (line 1)`)
 	f(`server: {port: ""}`, `server.port: must be a whole number, got "" (line 1)`)
 	f("routes: [{timeout_ms: 30s}]", `routes[0].timeout_ms: must be a whole number, got "30s"; write 30000 (line 1)`)
+	// No advice, because that is no whole number of ms.
 	f("routes: [{timeout_ms: 1us}]", `routes[0].timeout_ms: must be a whole number, got "1us" (line 1)`)
 	f("routes: [{stream: maybe}]", `routes[0].stream: must be true or false, got "maybe" (line 1)`)
 
@@ -195,6 +197,7 @@ routes: [{<<: *a}]`,
 	topLevelKeys := strings.Join(slices.Sorted(maps.Keys(FieldsOf(reflect.ValueOf(settings{})))), ", ")
 	f("x-a: &a {server: {port: 1}}\n<<: *a", "<<: unknown key, allowed: "+topLevelKeys+" (line 2)")
 
+	// The key allow has the tag is:"restriction", so it must not be empty by accident. EMPTY is just a comma.
 	const emptyAllow = "routes[0].allow: must have an element, got only values that expand to nothing; " +
 		"an empty list would allow everything (line 1)"
 	f(`routes: [{allow: "${EMPTY}"}]`, emptyAllow)
@@ -228,7 +231,9 @@ func TestSourceLinesHideSecrets(t *testing.T) {
 		})
 	}
 
-	// Each document has a mistake, and the secret "planted" on the same line.
+	// Each document has a mistake, and the secret "planted" on the same line. Masked are "keys" and
+	// secrets, which have the type secret.String, and whatever might be one: a URL with a password, and the value of an
+	// x- key, an unknown key or a duplicate key.
 	f("{keys: planted, server: 5}")
 	f("{keys: [planted, \"planted\"], server: 5}")
 	f("routes: [{secrets: {X-A: planted}, stream: maybe}]")

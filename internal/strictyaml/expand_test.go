@@ -6,6 +6,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// As in a shell, ${NAME:-default} takes the default if NAME is unset or empty. $${ is a literal ${.
 func TestVariablesAreExpandedWithDefaults(t *testing.T) {
 	t.Parallel()
 	variables := env(map[string]string{"A": "1", "B": ""}) // C is not set

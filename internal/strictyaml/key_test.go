@@ -24,7 +24,8 @@ func TestValuesInIncludeNestedKeysAndSecrets(t *testing.T) {
 		Path:      "/",
 	}
 
-	// Only the keys whose tag "is" has the word "sent" count, with everything below them.
+	// Only the keys whose tag "is" has the word "sent" count, with everything below them. A path names a list element
+	// by its name, and adds the index if several share that name.
 	want := map[string]string{
 		"port":                      "80",
 		"upstreams[a #0].name":      "a",

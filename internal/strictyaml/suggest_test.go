@@ -7,6 +7,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// A key is suggested if at most a third of the typed letters (or one) differ from it, or if only a suffix such as _ms
+// is missing.
 func TestMistypedKeyGetsTheNearestSuggestion(t *testing.T) {
 	t.Parallel()
 	keys := []string{
@@ -28,12 +30,12 @@ func TestMistypedKeyGetsTheNearestSuggestion(t *testing.T) {
 	f("rpss", "rps")             // doubled
 	f("rate_limt", "rate_limit") // the nearer of two
 	f("ratelimits", "rate_limits")
-	f("timeout", "timeout_ms") // without its unit
-	f("auth", "auth_optional or auth_required")
+	f("timeout", "timeout_ms")                  // without its unit
+	f("auth", "auth_optional or auth_required") // equally near
 
 	// Nothing is near enough.
 	f("colour", "")
 	f("x", "")
 	f("", "")
-	f(strings.Repeat("burst", 20), "")
+	f(strings.Repeat("burst", 20), "") // longer than maxSuggestLength, which is 64
 }
