@@ -35,12 +35,13 @@ func TestWebhooksNeedAFreshValidSignature(t *testing.T) {
 	fromSlack := func(at string) http.Header {
 		return http.Header{"X-Slack-Request-Timestamp": {at}, "X-Slack-Signature": {"v0=" + sign("v0:"+at+":")}}
 	}
+	// While Stripe rotates a secret, it sends two signatures. One valid signature is enough.
 	fromStripe := func(at string) http.Header {
 		return http.Header{"Stripe-Signature": {"t=" + at + ",v1=with-the-previous-secret,v1=" + sign(at+".")}}
 	}
 
 	now := fmt.Sprint(time.Now().Unix())
-	expired := fmt.Sprint(time.Now().Add(-6 * time.Minute).Unix()) // five minutes are allowed
+	expired := fmt.Sprint(time.Now().Add(-6 * time.Minute).Unix()) // more than tolerance, which is 5 minutes
 
 	const refused = "401 Unauthorized"
 	tests := []struct {
@@ -86,6 +87,7 @@ func TestWebhooksNeedAFreshValidSignature(t *testing.T) {
 	}
 }
 
+// With an empty secret, anybody could sign requests.
 func TestEmptySecretIsInvalid(t *testing.T) {
 	t.Parallel()
 	if err := new(settings).Validate(); err == nil {

@@ -39,7 +39,8 @@ func (d *demoSession) expectStatus(path, token string, want int) {
 	}
 }
 
-// expectNodes sends 12 requests, which must succeed, and checks which nodes respond.
+// expectNodes sends 12 requests, which must succeed, and checks which nodes respond. The load balancer uses round
+// robin, so that reaches each running node several times.
 func (d *demoSession) expectNodes(want ...string) {
 	d.t.Helper()
 	var got []string
@@ -61,6 +62,7 @@ func (d *demoSession) expectNodes(want ...string) {
 // This is the tour that the demo suggests to its user: Redis stops, a node crashes, and an upstream fails.
 func TestDemoSurvivesEachFailureThatItOffers(t *testing.T) {
 	t.Parallel()
+	// The limit of /api/public/* gets a small burst that does not refill, so a 429 comes however slow the machine is.
 	const burst = 30
 	session := startDemo(t, demoOptions{
 		configChanges: []string{"rps: 200, burst: 250", fmt.Sprint("rate: 1, per: hour, burst: ", burst)},
@@ -129,7 +131,7 @@ func TestDemoSurvivesEachFailureThatItOffers(t *testing.T) {
 	session.expectNodes("1", "3")
 
 	session.enter("start 2", "the cluster has 3")
-	session.waitFor("node-2.2: joined the cluster")
+	session.waitFor("node-2.2: joined the cluster") // a restarted node has a new name
 	session.expectNodes("1", "2", "3")
 
 	// waitForStatus sends requests until the demo has reported an event and the gateway responds with this status.
@@ -168,7 +170,8 @@ func TestDemoSurvivesEachFailureThatItOffers(t *testing.T) {
 	}
 }
 
-// The chart shows a failing upstream although the user sends no requests.
+// The chart shows a failing upstream although the user sends no requests, because the demo's own visitors do. Their
+// failures also open its breaker, which the chart marks.
 func TestChartShowsAFailure(t *testing.T) {
 	t.Parallel()
 	session := startDemo(t, demoOptions{hasVisitors: true})
@@ -183,7 +186,8 @@ func TestChartShowsAFailure(t *testing.T) {
 	})
 }
 
-// A node that restarts quickly is reported as joining twice, but another node's report of the same event is suppressed.
+// A node that restarts quickly is reported as joining twice. But if another node reports the same event within
+// repeatAfter, which is 3 s, that is suppressed.
 func TestEventThatSeveralNodesReportIsPrintedOnce(t *testing.T) {
 	t.Parallel()
 	var out testutil.Buffer
@@ -231,6 +235,7 @@ func TestConfigChangesAreReported(t *testing.T) {
 		})
 	}
 
+	// The first "rps: 200" of the configuration is the rate limit of /api/public/*.
 	lowerLimit := func(text string) string { return strings.Replace(text, "rps: 200", "rps: 20", 1) }
 	ownFile := filepath.Join(session.dir, "node-2.yaml")
 	own := session.read(ownFile)
@@ -266,7 +271,7 @@ func TestBannerAndInvalidCommands(t *testing.T) {
 
 	// Each invalid command gets an explanation, and the demo goes on.
 	session.enter("dance", `unknown command "dance"`)
-	session.enter("kill 9", `must be from 1 to 3, got "9"`)
+	session.enter("kill 9", `must be from 1 to 3, got "9"`) // the demo has three nodes
 	session.enter("start 1", "node-1 is already running")
 	session.enter("redis", `must be stop or start, got ""`)
 	session.enter("redis start", "redis is already running")
@@ -315,6 +320,7 @@ func TestPortInUseNamesItsFlag(t *testing.T) {
 	}
 }
 
+// Wrong usage has the exit code 2, and a start that fails has 1.
 func TestInvalidFlags(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -339,6 +345,7 @@ func TestInvalidFlags(t *testing.T) {
 	}
 }
 
+// The demo passes ADMIN_TOKEN on to its nodes. Purging the cache stands for any change through the admin port.
 func TestAdminTokenAllowsChanges(t *testing.T) {
 	t.Parallel()
 	const token = "play-with-the-cluster"

@@ -36,7 +36,8 @@ type demoSession struct {
 	config   string // path of the file that the demo copies to all nodes
 }
 
-// startDemo runs the demo with three nodes until the test ends.
+// startDemo runs the demo with three nodes until the test ends. They use config.yaml of this directory, in which
+// /api/users/* needs a token and has a breaker, and /api/public/* has a cache and a limit of 200 a second.
 //
 // A test that starts processes must not be parallel. The demo closes ports and binds them again, which fails while a
 // child process holds a copy of the old socket: see [testutil.WaitUntilClosed].

@@ -47,12 +47,13 @@ func (d *demoSession) span(spans []string, i int) string {
 	return spans[i]
 }
 
-// The rows that need no Docker print what the README says. This test starts processes, so it is not parallel: see
-// startDemo.
+// The rows of the README's table "See each part work" that need no Docker print what it says. This test starts
+// processes, so it is not parallel: see startDemo.
 func TestREADME(t *testing.T) {
 	requireCurl(t)
 
-	// The limit does not refill, so that the counts do not depend on the speed of the machine. It keeps its leases.
+	// The limit of /api/public/* does not refill, so that the counts do not depend on the speed of the machine. With
+	// "strict: false", the nodes still lease its tokens in batches, as they do for the shipped limit.
 	session := startDemo(t, demoOptions{
 		hasVisitors:   true,
 		configChanges: []string{"rps: 200, burst: 250", "rate: 1, per: hour, burst: 250, strict: false"},
@@ -85,7 +86,7 @@ func TestREADME(t *testing.T) {
 		return oneLine.MatchString(session.runShell(metrics.try[0]))
 	})
 
-	// A flood gets at most the burst, with and without Redis.
+	// A flood of 1000 requests gets at most the burst of 250, with and without Redis.
 	rateLimit, redisOutage := rows[3], rows[4]
 	expectAdmitted := func(least int) {
 		t.Helper()

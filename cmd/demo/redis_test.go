@@ -21,7 +21,7 @@ func TestRelayEndsIfTheClientLeavesDuringAPipeline(t *testing.T) {
 		client, accepted := net.Pipe()
 		r.running.Go(func() { r.relay(t.Context(), accepted) })
 
-		pipeline := strings.Repeat("*1\r\n$4\r\nPING\r\n", 10_000)
+		pipeline := strings.Repeat("*1\r\n$4\r\nPING\r\n", 10_000) // 140 kB, more than the relay copies at once
 		go func() { _, _ = io.WriteString(client, pipeline) }()
 		synctest.Wait() // the replies wait for the client, and the remaining commands for the server
 		_ = client.Close()

@@ -30,6 +30,8 @@ func TestTutorial(t *testing.T) {
 
 	allNodes := []string{"200 by node 1", "200 by node 2", "200 by node 3"}
 	breakerOpen := []string{`503 in \d`, `"code":"circuit-open"`, `Retry-After: \d`}
+	// At its start, the demo lets these customers search (see sendCustomerTraffic). initech tries 53 times. The quotas
+	// of the plans are in config.yaml.
 	usageReport := `^key,used,limit,plan,quota
 acme,180,searches,pro,200
 globex,110,searches,enterprise,unlimited
@@ -38,9 +40,9 @@ hooli,21,`
 
 	// There is one step for each block of commands in the tutorial, in order.
 	steps := []step{
-		{want: allNodes},
+		{want: allNodes}, // many requests through the load balancer
 		{want: []string{usageReport}},
-		{want: []string{`200\n200\n200`}},
+		{want: []string{`200\n200\n200`}}, // one request to each node, which fills its cache
 		{
 			command: "fail public",
 			result:  "upstream public responds with 503",
@@ -49,7 +51,7 @@ hooli,21,`
 		{
 			command: "flood users",
 			result:  "mallory floods it",
-			want:    []string{`status="4xx"\S+ [1-9]`},
+			want:    []string{`status="4xx"\S+ [1-9]`}, // the concurrency limits reject a part of the flood
 		},
 		{
 			command: "fail users",
@@ -60,9 +62,9 @@ hooli,21,`
 		{
 			command: "heal users",
 			result:  "upstream users works again",
-			want:    []string{`^gateway_cluster_config_versions 2`},
+			want:    []string{`^gateway_cluster_config_versions 2`}, // the block changes the file of one node
 		},
-		{want: []string{"X-Greeting: Hello alice"}},
+		{want: []string{"X-Greeting: Hello alice"}}, // from the middleware in greet.go
 	}
 
 	blocks := harness.CommandBlocks(t, "../../docs/start/tutorial.md", "")

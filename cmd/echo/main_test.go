@@ -39,7 +39,7 @@ func TestFlagsWinOverVariablesAndDefaults(t *testing.T) {
 	f(env, "-addr :1 -name a -healthcheck", options{addr: ":1", name: "a", healthcheck: true})
 	f(map[string]string{"ECHO_LOGIN_ADDR": ":2"}, "", options{addr: "127.0.0.1:9001", name: "echo", loginAddr: ":2"})
 
-	// The demo's login page is never served in production.
+	// The example login service lets everybody in, so it never runs in production.
 	production := map[string]string{"ECHO_LOGIN_ADDR": ":2", "GATEWAY_ENV": "production"}
 	f(production, "", options{addr: "127.0.0.1:9001", name: "echo"})
 }
@@ -76,7 +76,7 @@ func TestServerFinishesRequestsBeforeItStops(t *testing.T) {
 		})
 	}
 
-	// The server is stopped between the two events of a stream.
+	// The server is stopped during a stream of two events, which are 50 ms apart.
 	resp, err := testutil.Client.Get("http://" + listener.Addr().String() + "/?sse=2&every_ms=50")
 	if err != nil {
 		t.Fatal(err)

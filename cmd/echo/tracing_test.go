@@ -25,7 +25,8 @@ func TestOnlySampledTracesAreContinued(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// The PATCH request belongs to a sampled trace, and the OPTIONS request to none.
+	// The PATCH request belongs to a sampled trace (the flags 01), and the OPTIONS request to none. A span is named
+	// after its method.
 	traced := httptest.NewRequest(http.MethodPatch, "/", nil)
 	traced.Header.Set("Traceparent", "00-"+hex.EncodeToString([]byte("a-16-byte-trace!"))+"-b7ad6b7169203331-01")
 	handler.ServeHTTP(httptest.NewRecorder(), traced)
