@@ -27,6 +27,7 @@ routes: [{path: /slow, respond: {}, middleware: [slow]}]`),
 			Log:    &log,
 			Lookup: noVariables,
 			Middleware: middleware.NewSet(middleware.Handlers{"slow": func(fiber.Ctx) error {
+				// Aborted requests get a quarter of the teardown's second to finish: 250 ms, so 100 ms are in time.
 				time.Sleep(abortedAfter + 100*time.Millisecond)
 				return nil
 			}}),

@@ -15,7 +15,7 @@ import (
 func TestPanicReturns500(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, nodetest.BasicRoutes)
-	node.Gateway.BreakRoute(2) // /dead
+	node.Gateway.BreakRoute(2) // from now on, the third route, /dead, follows a nil pointer
 
 	node.Get("/dead").CheckProblem(t, 500, "internal")
 	nodetest.WaitForLog(t, node, "panic in request handler", "nil pointer")
@@ -34,7 +34,7 @@ routes:
   - {path: /dead, upstream: "http://127.0.0.1:1", breaker: {failures: 2}}
   - {path: /panic, upstream: "http://127.0.0.1:1"}
 `, "drain_timeout_ms: 1000"), log)
-	gateway.BreakRoute(1)
+	gateway.BreakRoute(1) // /panic
 
 	// Failed upstreams, an opening breaker and panics all write to the log.
 	for range 20 {
@@ -46,6 +46,7 @@ routes:
 		}
 	}
 
+	// The shutdown gives up on the blocked log within drain_timeout_ms.
 	if err := stop(); err != nil {
 		t.Errorf("stopped with %v, want no error for lost lines", err)
 	}
@@ -67,6 +68,7 @@ func TestStopAbortsRequestsAfterTheDrainTimeout(t *testing.T) {
 	_, _ = io.WriteString(conn, "GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n")
 	<-received
 
+	// Aborting a request is no error of the teardown step "requests". The other steps do not matter here.
 	if err := stop(); err != nil && strings.Contains(err.Error(), "cannot stop requests") {
 		t.Error(err)
 	}

@@ -79,7 +79,7 @@ func TestWarningOfMountedFiles(t *testing.T) {
 				testutil.BindMount(t, filepath.Join(host, name), filepath.Join(container, name))
 			}
 
-			// ca.crt is not watched.
+			// The node watches all files of configWithFiles for changes, except ca.crt.
 			expectMountWarnings(t, container, "client.crt", "client.key", "config.yaml", "issuer.crt", "keys.yaml",
 				"redis.crt", "redis.key", "server.crt", "server.key", "shop.crt", "shop.key")
 		})
@@ -90,11 +90,12 @@ func TestWarningOfMountedFiles(t *testing.T) {
 
 			container := t.TempDir()
 			testutil.BindMount(t, host, container)
-			expectMountWarnings(t, container)
+			expectMountWarnings(t, container) // none
 		})
 
 		t.Run("a ConfigMap", func(t *testing.T) {
 			host := t.TempDir()
+			// Kubernetes mounts a directory, in which each file is a link through ..data to the current version.
 			version := filepath.Join(host, "..2026_01_01")
 			must(t, os.Mkdir(version, 0o700))
 			must(t, os.Symlink("..2026_01_01", filepath.Join(host, "..data")))

@@ -13,7 +13,7 @@ import (
 
 func TestInvalidConfigIsReported(t *testing.T) {
 	t.Parallel()
-	node := newOfflineNode(t)
+	node := newOfflineNode(t) // runs firstConfig, whose only route is /first
 	expectResult := func(file string, err error, want string) {
 		t.Helper()
 		if got := node.reloader.status().Result; got != want || (err == nil) != (want == "ok") {
@@ -32,10 +32,13 @@ func TestInvalidConfigIsReported(t *testing.T) {
 	expectResult("the old file again", node.edit(firstConfig), "ok")
 }
 
+// The status is sent to the other nodes every second, so it has only the first 5 errors (maxShownErrors), and a line
+// that counts the rest.
 func TestShownErrorsAreBounded(t *testing.T) {
 	t.Parallel()
 	node := newOfflineNode(t)
 
+	// Each of the 3000 routes has an invalid timeout_ms.
 	_ = node.edit("routes:\n" + strings.Repeat("  - {path: /a, upstream: 'http://a', timeout_ms: soon}\n", 3000))
 	got := node.reloader.status().Errors
 	if len(got) != maxShownErrors+1 || !strings.HasSuffix(got[maxShownErrors], "more in the log") {

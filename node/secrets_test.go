@@ -100,10 +100,10 @@ routes:
 	for _, mistake := range []struct{ right, wrong string }{
 		{`secret: "` + secret, `secret: "${` + planted},
 		{"-redis}", "-redis, db: x}"},
-		{adminToken, planted},
+		{adminToken, planted}, // too short for a token
 		{"http://127.0.0.1:1/keys", "http://user:" + planted + "@127.0.0.1:1/keys"},
 		{upstream, `upstream: "http://user:` + planted + `@127.0.0.1:1"`},
-		{planted + "-gossip-key", planted},
+		{planted + "-gossip-key", planted}, // too short for a key
 		{redis.Addr().String(), "redis://:" + planted + "@redis:6379"},
 		{"auth_required: true", `request_headers: {set: {Authorization: "Bearer ` + planted + `\n"}}`},
 		{upstream, `upstream: "ftp://127.0.0.1:1/hooks/` + planted + `0123456789?key=` + planted + `0123456789"`},
@@ -137,6 +137,7 @@ routes:
 			}
 		}
 	}
+	// The search would prove nothing if the output lacked the masked secrets or the log.
 	if !strings.Contains(output.String(), "***") || !strings.Contains(output.String(), "config reload failed") {
 		t.Error("the output does not contain what this test checks")
 	}

@@ -37,7 +37,7 @@ func TestSingleSignOnProxyNamesTheUser(t *testing.T) {
 	expect(401, ssoProxy, ann, "X-Email: eve@example.com")
 	expect(401, someClient, ann, "X-Forwarded-For: "+ssoProxy)
 
-	// Users without a role.
+	// Users without a role. Of all names from the proxy, the team gives one only to Ann.
 	expect(403, ssoProxy, "X-Email: eve@example.com")
 	expect(403, ssoProxy, "X-Email: ada") // the name of a token
 }
@@ -61,6 +61,7 @@ func TestChangesThroughSingleSignOnNeedTheOwnOriginAndAreAudited(t *testing.T) {
 	expect(202, ssoProxy, "POST", ann, ownOrigin, "X-Forwarded-For: 10.0.0.1, 203.0.113.7")
 	expect(202, someClient, "DELETE", bearer("operator"), ann, "X-Forwarded-For: 10.0.0.1")
 
+	// The newest change comes first. Only the last address in the proxy's X-Forwarded-For is believed.
 	var got []string
 	for _, change := range port.options.Audit.Recent() {
 		got = append(got, change.Who+" from "+change.Address)
@@ -92,7 +93,8 @@ func TestSingleSignOnCanGiveEverybodyARole(t *testing.T) {
 	expect(401, "GET /cluster", "X-Email: "+config.SharedTokenName) // it is reserved
 }
 
-// Hashes may be in a repository that many users can read.
+// Hashes may be in a repository that many users can read. The key of a session cookie is derived from the hash, so they
+// could all encrypt one. It must also contain the token.
 func TestHashIsNotEnoughToLogIn(t *testing.T) {
 	t.Parallel()
 	accounts := compileAccounts(team())
@@ -149,6 +151,7 @@ func TestSessionFollowsItsAccount(t *testing.T) {
 	expect("admin token required")
 }
 
+// The limit of 32 streams (maxSubscribers) is for each user, not for the port.
 func TestViewerCannotUseUpTheEventStreams(t *testing.T) {
 	t.Parallel()
 	port := startWith(t, Options{Access: withTeam()})
@@ -225,7 +228,7 @@ func TestRemovedUserCannotFinishARequest(t *testing.T) {
 			if changes := port.options.Audit.Recent(); got.Code != http.StatusUnauthorized || len(changes) > 0 {
 				t.Errorf("%s: got status %d and the changes %v, want 401 and none", request, got.Code, changes)
 			}
-			time.Sleep(time.Second) // until the wrong token no longer delays others
+			time.Sleep(time.Second) // a wrong token starts a timer of 50 ms, which must end inside the bubble
 		})
 	}
 }

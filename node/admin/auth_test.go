@@ -52,7 +52,7 @@ func TestLoginNeedsTheTokenAndTheOwnOrigin(t *testing.T) {
 		})
 	}
 
-	f(303, adminToken, ownOrigin)
+	f(303, adminToken, ownOrigin) // success is a redirect to the page
 
 	f(401, "", ownOrigin)
 	f(401, otherToken, ownOrigin)
@@ -110,8 +110,8 @@ func TestSession(t *testing.T) {
 		}
 		expect(200, "GET /cluster", cookie)
 
-		// A change needs the port's own origin, unless it has the token. A logout only tells the browser to drop the
-		// cookie, so the test can go on using it.
+		// A change needs the port's own origin, http://127.0.0.1:9901, unless it has the token. A successful logout is
+		// a 303. It only tells the browser to drop the cookie, so the test can go on using it.
 		expect(303, "POST /logout", cookie, ownOrigin)
 		expect(403, "POST /logout", cookie) // browsers always send an Origin with a POST
 		expect(403, "POST /logout", cookie, "Origin: https://evil.example")
@@ -126,13 +126,13 @@ func TestSession(t *testing.T) {
 		expect(401, "GET /cluster", "Cookie: "+sessionCookie+"="+adminToken)
 		expect(401, "GET /cluster", "Cookie: "+sessionCookie+"=")
 
-		// The session expires exactly after sessionTTL.
+		// The session expires exactly after the 8 hours of sessionTTL.
 		port.clock.Advance(sessionTTL - time.Second)
 		expect(200, "GET /cluster", cookie)
 		port.clock.Advance(time.Second)
 		expect(401, "GET /cluster", cookie)
 
-		// No node keeps any state about it.
+		// No node keeps any state about it, so it is valid again if the clock goes back, and on other nodes.
 		port.clock.Advance(-time.Minute)
 		expect(200, "GET /cluster", cookie)
 		if resp := start(t, adminToken).send("GET /cluster", "", cookie); resp.Code != 200 {
@@ -264,6 +264,8 @@ func TestFailedLoginsAreLoggedAtALimitedRate(t *testing.T) {
 		const linesPerSecond = 5
 
 		for second := 1; second <= 3; second++ {
+			// The throttle puts 50 ms between wrong tokens, so all 10 fall into one period of the log's sampler. The
+			// sleep below begins the next.
 			for range 2 * linesPerSecond {
 				port.send("GET /cluster", "", bearer(otherToken))
 			}

@@ -91,6 +91,7 @@ func TestInvalidOverrideOfABreakerGetsOneError(t *testing.T) {
 	f(`{"backend": 7, "state": "open", "for_s": 1}`, `"field":"backend"`)
 	f(`{"backend": "a:80", "state": "shut", "for_s": 1}`, `open, closed, auto, got \"shut\"`)
 	f(`{"backend": "a:80", "state": "open"}`, "between 1 and 86400, got 0")
+	// An override lasts at most a day.
 	f(`{"backend": "a:80", "state": "open", "for_s": 86401}`, "between 1 and 86400, got 86401")
 	f(`{"backend": "a:80", "state": "open", "for_s": 1.5}`, `"field":"for_s"`)
 	f(`{"backend": "a:80", "state": "open", "for_s": 1, "for": 2}`, `unknown field \"for\"`)

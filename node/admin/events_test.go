@@ -76,6 +76,7 @@ func TestStateIsRenderedOnceForAllEventStreams(t *testing.T) {
 		t.Error("a state is rendered without clients")
 	}
 
+	// Each state has the number of its rendering. If each stream rendered its own, the two would get different numbers.
 	first := port.listen()
 	second := port.listen()
 	for want := 1; want < 5; want++ {
@@ -92,7 +93,7 @@ func TestNumberOfEventStreamsIsLimited(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		port, _ := startCounting(t)
-		all := make([]*openPage, maxSubscribers)
+		all := make([]*openPage, maxSubscribers) // the 32 that one user may open
 		for i := range all {
 			all[i] = port.listen()
 			if n, ok := all[i].next(); !ok || n != 1 {
@@ -117,7 +118,8 @@ func TestStreamLastsWhileItIsRead(t *testing.T) {
 		port, _ := startCounting(t)
 		page := port.listen()
 
-		// A stream outlasts all timeouts of the port.
+		// 200 s outlast all timeouts of the port: 5 s for a request, 45 s for a response, and a minute for an idle
+		// connection.
 		for second := range 200 {
 			if _, ok := page.next(); !ok {
 				t.Fatalf("the stream ends after %d s", second)
@@ -156,6 +158,7 @@ func TestUnreadStreamsShareTheState(t *testing.T) {
 		}
 		synctest.Wait()
 
+		// The 32 streams should share a few copies. One for each would be twice this bound.
 		if copies := (testutil.LiveHeap() - before) / stateBytes; copies >= maxSubscribers/2 {
 			t.Errorf("%d streams hold %d times the size of the state", maxSubscribers, copies)
 		}
@@ -171,6 +174,7 @@ func TestCloseEndsStreamsWithoutReset(t *testing.T) {
 
 		closed := make(chan error, 1)
 		go func() { closed <- port.server.Close(t.Context()) }()
+		// Without its last chunk, the stream would end with an error.
 		if _, ok := page.next(); ok || page.lines.Err() != nil {
 			t.Errorf("the stream ends with %v", page.lines.Err())
 		}

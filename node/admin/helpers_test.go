@@ -69,10 +69,10 @@ func team() *config.AdminAccess {
 	}
 }
 
-// onlyTheViewer is the team after a reload that has removed everybody else.
+// onlyTheViewer is the team after a reload that has removed everybody else. Only the token "viewer" is still valid.
 func onlyTheViewer() *config.AdminAccess { return &config.AdminAccess{Tokens: team().Tokens[:1]} }
 
-// withTeam returns Options.Access for the team.
+// withTeam returns Options.Access for the team. Its tokens are "viewer" (vera), "operator" (otto) and "admin" (ada).
 func withTeam() func() *config.AdminAccess {
 	access := team()
 	return func() *config.AdminAccess { return access }
@@ -95,13 +95,15 @@ type testPort struct {
 	logs    testutil.Buffer
 }
 
-// start serves a port with one shared token, or with noToken, until the test ends.
+// start serves a port with one shared token, or with noToken, until the test ends. See startWith.
 func start(t *testing.T, token string) *testPort {
 	t.Helper()
 	return startWith(t, Options{Access: withToken(token)})
 }
 
-// startWith serves a port until the test ends. It fills in the options that are missing.
+// startWith serves a port until the test ends. It fills in the options that are missing. The node is called "me", and
+// has the route /hello with a limit by address named "api". It has no Redis, so no change is durable, and each gets a
+// 202.
 func startWith(t *testing.T, o Options) *testPort {
 	t.Helper()
 

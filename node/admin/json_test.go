@@ -35,7 +35,8 @@ func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
 			}
 		}
 
-		// Nobody reads a response. A user can have 4 at a time, so the viewer's other 4 requests have to wait.
+		// Nobody reads a response. A user can have 4 at a time (maxResponses), so the viewer's other 4 requests have to
+		// wait.
 		for range 8 {
 			request("viewer")
 		}
@@ -72,7 +73,8 @@ func TestRemovedUserGetsNoResponseThatHasWaited(t *testing.T) {
 		}
 		synctest.Wait()
 
-		// This request waits behind the unread responses, and its user is removed meanwhile.
+		// The 4 unread responses hold all permits of this user, until they time out after 45 s. This request waits for
+		// that, and its user is removed meanwhile.
 		time.AfterFunc(time.Second, func() { access.Store(onlyTheViewer()) })
 		if got := port.send("GET /config", "", bearer("operator")); got.Code != http.StatusUnauthorized {
 			t.Errorf("got %d %s, want 401", got.Code, got.Body)
@@ -116,7 +118,7 @@ func TestEveryErrorHasTheSameForm(t *testing.T) {
 	for _, path := range []string{"/nothing", "/page/nothing.js", "/routes/x", "/debug/pprof/nothing"} {
 		expect(http.StatusNotFound, "GET "+path, bearer("admin"))
 	}
-	expect(http.StatusBadRequest, "GET /debug/pprof/trace?seconds=61", bearer("admin"))
+	expect(http.StatusBadRequest, "GET /debug/pprof/trace?seconds=61", bearer("admin")) // at most 60
 	expect(http.StatusBadGateway, "GET /metrics", bearer("admin"))
 	expect(http.StatusForbidden, "POST /login") // without an origin
 

@@ -66,6 +66,7 @@ func TestDeletionAsksTheMembersForAnUnknownKey(t *testing.T) {
 		key        string
 		wantStatus int
 	}{
+		// 200 instead of 202, because a change is durable once another member has it.
 		{name: "the member has it", members: []string{"a", "b"}, key: "shop", wantStatus: 200},
 		{name: "nobody has it", members: []string{"a", "b"}, key: "other", wantStatus: 404},
 		{name: "a member is silent", members: []string{"a", "b", "silent"}, key: "other", wantStatus: 503},

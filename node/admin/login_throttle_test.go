@@ -12,7 +12,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// An attacker can try tokens over many connections, and need not wait for the responses.
+// An attacker can try tokens over many connections, and need not wait for the responses. So after each wrong token, the
+// next from that address is checked only 50 ms later (failureDelay).
 func TestFailedLoginsAreThrottled(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -26,7 +26,7 @@ func TestPagesAreSelfContained(t *testing.T) {
 	}
 
 	files, err := fs.Glob(pageFiles, "page/*")
-	if err != nil || len(files) < 8 {
+	if err != nil || len(files) < 8 { // a rough minimum, so that the loop below is not empty
 		t.Fatalf("got %v and %v, want at least 8 files", files, err)
 	}
 
@@ -75,6 +75,7 @@ func TestPageRequiresTheToken(t *testing.T) {
 	locked.check(exchange{request: "GET /events", wantStatus: 401})
 }
 
+// The settings of a route can have tokens in their URLs, so they need the same role as GET /config.
 func TestViewerGetsNoSettingsOfRoutes(t *testing.T) {
 	t.Parallel()
 	port := startWith(t, Options{

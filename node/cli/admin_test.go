@@ -31,7 +31,7 @@ routes:
 	admin.succeeds("keys update shop --expires never", `^updated shop\n$`)
 	admin.succeeds("keys list", `\nshop +admin +\S+ +- +tier=b +read write\n`)
 
-	// After a rotation, the old key keeps working for the overlap.
+	// After a rotation, the old key keeps working for the overlap, which is an hour by default.
 	second := admin.succeeds("keys rotate shop", onlyAKey)
 	admin.expectStatusWith(200, first)
 	admin.expectStatusWith(200, second)
@@ -84,6 +84,7 @@ routes:
 
 	// The numbers in a row are what Ann has used, her capacity, and what remains.
 	admin.succeeds("limits show slow ann", `\nslow +ann +3 +3 +0 `)
+	// A reset refunds some tokens, or all. With nothing left to refund, it changes nothing.
 	admin.succeeds("limits reset slow ann --tokens 1", `\nslow +ann +2 +3 +1 `)
 	admin.succeeds("limits reset slow ann", `\nslow +ann +0 +3 +3 `)
 	admin.succeeds("limits reset slow ann", `\nslow +ann +0 +3 +3 `)
@@ -130,6 +131,7 @@ func TestOperatorOverridesABreaker(t *testing.T) {
 	admin.expectStatusWith(200, "")
 
 	admin.succeeds("breakers auto "+upstream.Addr, ` is auto\n`)
+	// The dash in the last column means that there is no override.
 	admin.succeeds("breakers list", ` closed .*-\n`)
 	admin.succeeds("status", `^ok: `)
 }
@@ -143,6 +145,7 @@ func TestEachKindOfPurgeRemovesAStoredResponse(t *testing.T) {
 	})
 	admin := startOperator(t, `routes: [{path: /a, upstream: "`+upstream.URL+`", cache: {}}]`)
 
+	// A route without a name is called by its path. Of several tags, the response needs only one.
 	for _, flags := range []string{"--path /a", "--route /a", "--tag one --tag two", "--all"} {
 		testutil.Eventually(t, "the response is stored", func() bool {
 			before := upstream.Count()
@@ -255,13 +258,15 @@ routes:
 `,
 	})
 
-	// A configured 410 is no refusal. The other path looks like a secret, and is masked.
+	// A configured 410 is no refusal. The other path looks like a secret, because a segment has digits and at least 16
+	// characters, so it is masked. A route needs 5 errors (minRouteErrors) to get a note in the status.
 	for range 6 {
 		nodes[1].Get("/gone")
 		nodes[1].Get("/a/0123456789abcdef0123456789?token=secret")
 	}
 
 	admin := operator{nodes[0], t}
+	// A node samples 5 refusals of a kind in each second (maxPerKind). It has all 6 only if a new second has begun.
 	admin.await("refusals", exitOK, `CAUSE\n\S+ +[56] +401 +127.0.0.1 +authentication is required `+
 		`+GET \S+/a/\*\*\* +routes\[0\].auth_required +no credentials.*\n$`)
 	admin.await("status", exitOK, `^ok: 2 nodes, 2 routes\n`+
@@ -269,12 +274,12 @@ routes:
 
 	// A refusal names its route by an index, under which the operator can look it up.
 	admin.succeeds("get /routes/0", `"auth_required": true`)
-	admin.fails("get /routes/2", `^error: index: `)
+	admin.fails("get /routes/2", `^error: index: `) // there are only 0 and 1
 }
 
 func TestUnknownCertificateAuthorityOfTheAdminPortSaysWhatToSet(t *testing.T) {
 	t.Parallel()
-	private := httptest.NewTLSServer(http.NotFoundHandler())
+	private := httptest.NewTLSServer(http.NotFoundHandler()) // its certificate is not among the system's roots
 	defer private.Close()
 
 	expectOutput(t, exitFailure, "cannot reach .*SSL_CERT_FILE", "status", "--admin", private.URL)

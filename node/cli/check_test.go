@@ -79,7 +79,8 @@ FILE:4:3: error: log.colour: unknown key, allowed: access, access_sample_ratio, 
 func TestCheckReportsBadVariables(t *testing.T) {
 	t.Parallel()
 
-	// Without quotes, an open variable is a syntax error, which hides the other errors.
+	// LETTERS is abc, and no other variable is set. Without quotes, an open variable is a syntax error, which hides the
+	// other errors.
 	expectErrors(t, `
 server:
   port: ${LETTERS}
@@ -163,6 +164,7 @@ func TestStrictCheckFailsOnWarningsButNotOnNotes(t *testing.T) {
 	expectOutput(t, exitFailure, `(?s)warning: jwt.secret is weak.*--strict allows no warnings, got 1`,
 		"check", weak, "--strict")
 
+	// The note says that built-in paths such as /health do not reach this route.
 	withNote := writeConfig(t, `routes: [{path: "/*", upstream: "http://a"}]`)
 	expectOutput(t, exitOK, `\nnote: `, "check", withNote, "--strict")
 }
@@ -206,6 +208,7 @@ routes:
   - {path: /a, upstream: "http://${HOST}:80", rate_limit: {key_by: user, rps: "${RPS}", cost: 5}}
 `
 	path := writeConfig(t, config)
+	// Without the flag, the missing variables and files are errors.
 	expectOutput(t, exitFailure, `error`, "check", path)
 
 	// Even a variable that is set is ignored.

@@ -26,7 +26,7 @@ func TestHelpAndCompletion(t *testing.T) {
 	expectOutput(t, exitOK, `__start_gateway`, "completion", "bash")
 	expectOutput(t, exitUsage, `one of bash, fish, powershell, zsh, got "csh"`, "completion", "csh")
 	expectOutput(t, exitUsage, `unknown command "bogus"`, "help", "bogus")
-	expectOutput(t, exitOK, `^rotate\t`, "__complete", "keys", "ro")
+	expectOutput(t, exitOK, `^rotate\t`, "__complete", "keys", "ro") // what a shell runs for the tab key
 	expectOutput(t, exitUsage, `Did you mean this\?\s+status`, "stats")
 }
 
@@ -118,7 +118,8 @@ func TestFileAsArgumentOrFlag(t *testing.T) {
 	expectOutput(t, exitFailure, `missing.yaml`, "healthcheck", "missing.yaml")
 }
 
-// Otherwise, Docker would replace all nodes after a typo, and the new ones could not start.
+// healthcheck finds the running node by the server section, however broken the rest of the file is. Otherwise, Docker
+// would replace all nodes after a typo, and the new ones could not start.
 func TestHealthcheckWithInvalidFile(t *testing.T) {
 	t.Parallel()
 	node := harness.Start(t, harness.Config{}.YAML())
@@ -157,6 +158,7 @@ routes:
 		return token
 	}
 
+	// The route needs both scopes, and the claim, whose comma must not split it.
 	issueAndUse(403, "--scope", "read", "--claim", "team=a,b")
 	issueAndUse(403, "--scope", "read", "--scope", "write")
 	token := issueAndUse(200, "--scope", "read", "--scope", "write", "--claim", "team=a,b", "--ttl", "30d")

@@ -27,7 +27,8 @@ routes:
 
 	// Each case replaces the first "from" in the file by "to". want matches the only warning about customers.
 	tests := []struct{ name, from, to, want string }{
-		// These changes keep every count and every plan.
+		// These changes keep every count and every plan. A quota is counted under its name or else under its route's,
+		// and redis.key_prefix defaults to cluster.label.
 		{name: "number", from: "quota: 30", to: "quota: unlimited"},
 		{name: "new quota", from: "rps: 5", to: "quota: 5, per: day"},
 		{name: "new plan", from: "team: []", to: "team: []\n  gold: {quota: 99, per: day}"},
@@ -66,13 +67,13 @@ routes:
 			want: `the count of the quota in the old routes\[2\].rate_limit ends`,
 		},
 		{
-			name: "one of two plans",
+			name: "one of two plans", // without names, the quotas of default and pro share a count
 			from: "quota: 20",
 			to:   "name: own, quota: 20",
 			want: "plans.pro gets a count of its own, which starts at 0",
 		},
 		{
-			name: "plan gets buckets",
+			name: "plan gets buckets", // in a quota by address, each plan in by_plan has buckets of its own
 			from: "team: 60",
 			to:   "team: 60, pro: 70",
 			want: "the quota .* counts the plan pro in other buckets",

@@ -50,6 +50,7 @@ routes:
 	f("keys update acme --claim quota=", exitOK, `^updated acme\n$`)
 	f("cache purge --tag a,b", exitFailure, `neither spaces nor commas, got "a,b"`)
 
+	// A concurrency limit counts requests in progress, so there is nothing to refund.
 	admin.Token = adminToken
 	resp := admin.AdminRequest("POST", "/limits/permits?key=127.0.0.1", `{"return": 1}`)
 	if resp.Status != 400 {
@@ -87,10 +88,12 @@ routes:
 
 	admin.fails("revoke --user ann", `user: must begin with .*"okta:".*got "ann"`)
 	admin.succeeds("revoke --user okta:ann", `revoked user okta:ann`)
-	admin.succeeds("revoke --user cert:ann", `revoked user cert:ann`)
+	admin.succeeds("revoke --user cert:ann", `revoked user cert:ann`) // a client certificate
 	admin.succeeds("limits show q ann", `warning: .*"okta:"`)
 }
 
+// A reload can add a key whose name an operator has already used. Commands change only the operator's key, so the one
+// in the file keeps working.
 func TestChangeOfKeyThatIsAlsoConfiguredWarns(t *testing.T) {
 	t.Parallel()
 
@@ -144,6 +147,7 @@ routes:
 	useKey(`{"name": "known", "claims": {"n": "100"}}`)
 	useKey(`{"name": "unclear"}`) // looks like a caller that only another node has served
 
+	// Only the second caller gets the warning: its bucket has the configured size, which is the rate of 10.
 	admin.succeeds("limits show r key:known", `^LIMIT`)
 	admin.succeeds("limits reset r key:unclear --tokens 2", `warning: .*shares of the configured burst of 10`)
 	admin.succeeds("audit", ` 3 used, 2 refunded, as shares of 10`) // the request has cost 5

@@ -15,7 +15,8 @@ const untilAndBy = ` until \d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ, set by admin.token`
 // whole quota of 2. search allows each user 10 a day. login counts the failed logins of each address. It also returns
 // the secret of the API key shop, whose org is acme.
 //
-// A row of "limits show" has the limit, the key, what is used, the capacity, and what remains.
+// A row of "limits show" has the limit, the key, what is used, the capacity, and what remains. The global limit is
+// called all, the plan pro has a rate of its own in search, and 10.1.0.0/16 are trusted proxies.
 func startSeller(t *testing.T) (_ operator, key string) {
 	t.Helper()
 	return startSellerWith(t, harness.StartRedis(t))
@@ -52,7 +53,7 @@ func TestOverrideGivesOneCallerAnotherNumber(t *testing.T) {
 	t.Parallel()
 	admin, key := startSeller(t)
 
-	// One request uses up the quota of acme. The commands help to find that name from the API key.
+	// One request costs 2, and so uses up the quota of acme. The commands help to find that name from the API key.
 	admin.expectStatusWith(200, key)
 	admin.succeeds("limits show calls key:shop", `\ncalls +acme +2 +2 +0 `)
 	admin.succeeds("limits show calls shop",
@@ -74,7 +75,8 @@ func TestOverrideGivesOneCallerAnotherNumber(t *testing.T) {
 	admin.succeeds("route GET /a --admin "+admin.Admin+" -H X-API-Key:"+key,
 		`override is 4`+untilAndBy+`\n.*override is unlimited`+untilAndBy)
 
-	// The configured numbers return.
+	// The configured numbers return, such as the 10 of search. The last reset refunds the two admitted requests, at 2
+	// each.
 	admin.succeeds("limits unset search key:shop", `^ended the override of search key:shop\n$`)
 	admin.succeeds("limits show search key:shop", `\nsearch +key:shop +0 +10 +10 `)
 	admin.succeeds("limits unset name:calls acme", `^ended the override of calls acme\n$`)
@@ -87,6 +89,7 @@ func TestOverrideGivesOneCallerAnotherNumber(t *testing.T) {
 func TestOrgNamedLikeAPIKey(t *testing.T) {
 	t.Parallel()
 	admin, key := startSeller(t)
+	// Each of the two orgs sends one request, which costs 2.
 	admin.expectStatusWith(200, key)
 	admin.expectStatusWith(200, admin.succeeds("keys add other --claim org=key:shop", anyOutput))
 	admin.succeeds("limits set calls acme 4", anyOutput)
@@ -95,6 +98,7 @@ func TestOrgNamedLikeAPIKey(t *testing.T) {
 	admin.succeeds("limits reset calls key:shop", `\ncalls +key:shop +0 +6 +6 `)
 	admin.succeeds("limits unset calls key:shop", `^ended the override of calls key:shop\n$`)
 
+	// acme still has its usage of 2, and its override of 4.
 	admin.succeeds("limits show calls acme", `\ncalls +acme +2 +4 +2 `)
 }
 
@@ -128,6 +132,7 @@ func TestBlocksOfUsersAndNetworks(t *testing.T) {
 
 	admin.succeeds("blocks add --address 203.0.113.0/24 --for 1h", `^address 203.0.113.0/24: blocked`+untilAndBy+`\n$`)
 	admin.succeeds("route GET /a --ip 203.0.113.9 --admin "+admin.Admin, `address 203.0.113.0/24 is blocked`+untilAndBy)
+	// The limit login counts by address, so its report names the block of that address.
 	admin.succeeds("limits show login 203.0.113.9", `\naddress 203.0.113.0/24: blocked`+untilAndBy)
 	admin.succeeds("blocks list", `\nkey:shop +- +\S+ +admin.token\n- +203.0.113.0/24 +\S+ +admin.token\n$`)
 
@@ -153,9 +158,11 @@ func TestMistakesInBlocks(t *testing.T) {
 
 	// These are errors, and block nobody.
 	admin.run("blocks add --user ann", exitUsage, `"for"`)
+	// At most 366 days.
 	admin.fails("blocks add --user ann --for 367d", `--for \(in seconds\): must be between 1 and 31622400`)
 	admin.fails("blocks add --for 1h --address 8.0.0.0/7", `no wider than /8`)
 	admin.fails("blocks add --for 1h --address 2001::/23", `/24 for IPv6`)
+	// Contains the proxies' 10.1.0.0/16.
 	admin.fails("blocks add --for 1h --address 10.0.0.0/8", `must not overlap server.trusted_proxies`)
 	admin.fails("blocks add --for 1h --address example.com", `must be an address or a CIDR`)
 	admin.fails("blocks add --for 1h --user "+key, `got an API key`)
@@ -164,7 +171,7 @@ func TestMistakesInBlocks(t *testing.T) {
 	admin.fails("blocks delete --user ann", `nothing is set for user ann`)
 	admin.succeeds("blocks list --json", `^\[\]\n$`)
 
-	// These are valid names of users, but probably not what was meant.
+	// These are valid names of users, but probably not what was meant: shop is an API key, and acme is its org.
 	admin.succeeds("blocks add --for 1h --user shop", `warning: .* the user key:shop`)
 	admin.succeeds("blocks add --for 1h --user acme", `warning: API keys whose claim org is "acme" are not blocked`)
 	admin.succeeds("blocks add --for 1h --user 192.0.2.1", `warning: .* not the address`)
@@ -180,13 +187,15 @@ func TestMistakesInOverrides(t *testing.T) {
 
 	// These are errors, and set nothing.
 	admin.fails("limits set other acme 5", `no limit "other"`)
-	admin.fails("limits set all acme 5 --for 1h", `all callers share this limit`)
+	admin.fails("limits set all acme 5 --for 1h", `all callers share this limit`) // the global limit
 	admin.fails("limits set login 192.0.2.1 5 --for 1h", `must not count failed logins`)
 	admin.fails("limits set name:search@pro ann 5 --for 1h", `without @pro`)
+	// Unlike a quota, a rate has no period that could end the override.
 	admin.fails("limits set search ann 5", `--for \(in seconds\): must be set`)
 	admin.fails("limits set calls acme 5 --for 0s", `--for \(in seconds\): must be between`)
 	admin.fails("limits set calls acme 0", `gateway blocks add`)
-	admin.fails("limits set calls acme 1", `from 2 to 100000000000, got 1\n`) // one request costs 2
+	// One request costs 2, and the largest quota is 100 billion.
+	admin.fails("limits set calls acme 1", `from 2 to 100000000000, got 1\n`)
 	admin.run("limits set calls acme many", exitUsage, `NUMBER: must be`)
 	admin.fails("limits set calls "+key+" 5", `got an API key`)
 	admin.fails("limits unset calls acme", `nothing is set for calls acme`)

@@ -18,7 +18,7 @@ routes:
 `)
 
 	key := admin.succeeds("keys add shop --claim plan=pro", `^\S+\n`)
-	for range 3 { // the third is refused
+	for range 3 { // the plan pro allows 2, so the third is refused
 		admin.Get("/a", "X-API-Key", strings.Fields(key)[0])
 	}
 

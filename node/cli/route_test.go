@@ -18,6 +18,8 @@ func TestRouteExplainsARequest(t *testing.T) {
 	t.Parallel()
 	config := "--config=" + writeConfig(t, shopConfig)
 
+	// Without --ip, the client is 192.0.2.1. A limit counts by address unless it has a key_by, and its burst is its
+	// rate.
 	const explanation = `result    forwarded to http://shop:8080/admin/x
 route     shop (routes[1], line 4)
 hides     admin (routes[0], line 3): the more specific host wins, whatever the path
@@ -51,7 +53,8 @@ func TestTestComparesExpectationsWithTheConfiguration(t *testing.T) {
 	t.Parallel()
 	config := "--config=" + writeConfig(t, shopConfig)
 
-	// The first expectation fails, and gets the explanation of its request.
+	// The first expectation fails, because the shop's public route hides the admin route. It gets the explanation of
+	// its request.
 	oneWrong := writeConfig(t, `- {request: "GET https://shop.example.com/admin/x", status: 401}
 - request: "GET https://example.com/admin/x"
   claims: {sub: ann}

@@ -63,7 +63,8 @@ routes: [{path: /x, respond: {status: 200, body: ` + body + `}}]
 		t.Errorf("got %q, %v, want READY=1", message, err)
 	}
 
-	// The next node takes over the socket. A file that is only valid for a restart fails every reload.
+	// The next node takes over the socket. Another admin port needs a restart, so the reload fails. So does a second
+	// one, although the file has not changed since.
 	node := harness.StartProcess(t, file("0", "first"), env...)
 	node.Replace(file("9901", "second"))
 	reload(exitFailure, "admin.port: cannot change")

@@ -15,7 +15,8 @@ import (
 )
 
 // fileWithVariant returns a file with two routes for /a, which have these further keys. routes[0] is the variant, which
-// gets the requests with the header X-Beta: 1. routes[1] is its base. The default upstream is http://a.
+// gets the requests with the header X-Beta: 1. routes[1] is its base. The default upstream is http://a. There are two
+// JWT issuers, staff and partners.
 func fileWithVariant(base, variant string) string {
 	return `
 jwt:
@@ -35,6 +36,7 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(base, variant), func(t *testing.T) {
 			t.Helper()
+			// routes[2] is another variant, without rules of its own.
 			const secondVariant = `  - {path: /a, headers: {X-Beta: "*"}, respond: {}}`
 			cfg := mustParse(t, fileWithVariant(base, variant)+secondVariant)
 
@@ -175,6 +177,7 @@ func TestVariantCannotBeStricterThanARouteWithTheSameUpstream(t *testing.T) {
 		})
 	}
 
+	// The base has the upstream http://a. Only the host and the port count, and so does a backup.
 	f(``, `auth_required: true`, "auth_required")
 	f(``, `auth_required: true, upstream: "http://A:80/admin"`, "auth_required")
 	f(``, `deny: [10.0.0.1], upstreams: [{url: "http://b"}, {url: "http://a", backup: true}]`, "deny")
@@ -267,6 +270,7 @@ func TestAllAccessRulesAreCheckedForLoss(t *testing.T) {
 	source := readFile(t, "variant_defaults.go")
 
 	for key := range strictyaml.FieldsOf(reflect.ValueOf(Access{})) {
+		// A route always keeps defaults.deny, and resource_metadata restricts nothing.
 		isHarmless := key == "deny" || key == "resource_metadata"
 		if !isHarmless && !strings.Contains(source, `lostIf("`+key+`"`) {
 			t.Errorf("a variant can lose the default of %s unnoticed", key)

@@ -52,6 +52,7 @@ const twoKeys = `# for partners
   hash: "sha256:b2a57ed0b2a57ed0b2a57ed0b2a57ed0b2a57ed0b2a57ed0b2a57ed0b2a57ed0"
 `
 
+// Nodes compare the hashes of their configurations to detect drift. A change of the keys is none.
 func TestKeysFromAPIKeysFileDoNotChangeTheHash(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

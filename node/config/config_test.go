@@ -156,7 +156,7 @@ func TestInvalidServerSection(t *testing.T) {
 	expectErrors(t, "server: [1]", "server: must be a section of keys, got a list")
 	expectErrors(t, "server: {host: example.com}", `server.host: must be an IP address or localhost, got "example.com"`)
 	expectErrors(t, "server: {trusted_proxies: [10.0.0.0/33]}", "server.trusted_proxies[0]: ")
-	expectErrors(t, "server: {drain_delay_ms: 130000}",
+	expectErrors(t, "server: {drain_delay_ms: 130000}", // as long as the default of drain_timeout_ms
 		"server.drain_delay_ms: must be less than drain_timeout_ms (130000), got 130000")
 	expectErrors(t, "server: {builtin: {docs: maybe}}",
 		`server.builtin.docs: must be one of data, admin, off, got "maybe"`)
@@ -204,7 +204,7 @@ routes:
   - {path: /b, upstreams: [{url: "http://u"}], connections: {max: 2}}`,
 		"routes[1].connections: must be the same as in routes[0], which has the same upstream http://u")
 
-	// Variants, which differ from their base route in a condition.
+	// Variants, which differ from their base route in a condition. The first has no base route.
 	expectErrors(t, routeWith(`headers: {X-Beta: "1"}`), "routes[0].headers: needs a route without headers")
 	expectErrors(t, `
 routes:
@@ -303,7 +303,7 @@ func TestInvalidSettingsOfANode(t *testing.T) {
 	expectErrors(t, "log: {access_sample_ratio: 2}", "log.access_sample_ratio: must be between 0 and 1, got 2")
 	expectErrors(t, "redis: {mode: ring}", "redis.mode: ")
 	expectErrors(t, "redis: {addrs: [nowhere]}", "redis.addrs[0]: ")
-	expectErrors(t, `cluster: {bind: "0.0.0.0:7946"}`, "cluster.bind: ")
+	expectErrors(t, `cluster: {bind: "0.0.0.0:7946"}`, "cluster.bind: ") // without a secret_key
 
 	expectErrors(t, "admin: {host: 0.0.0.0}",
 		`admin.token: must be set when host is not loopback, got none with host "0.0.0.0"`)
@@ -318,6 +318,7 @@ func TestInvalidSettingsOfANode(t *testing.T) {
 
 func TestInvalidCORS(t *testing.T) {
 	t.Parallel()
+	// Browsers send an origin in lower case, without a path, a user or the default port. Other spellings never match.
 	const asBrowsers = "cors.allow_origins[0]: must be * or scheme://host[:port] as browsers write it, got "
 	expectErrors(t, `cors: {allow_origins: [example.com]}`, asBrowsers+`"example.com"`)
 	expectErrors(t, `cors: {allow_origins: ["null"]}`, asBrowsers+`"null"`)
@@ -341,7 +342,7 @@ func TestInvalidVariablesAndSyntax(t *testing.T) {
 	expectErrors(t, `jwt: {secret: "${UNSET}"}`,
 		"jwt.secret: environment variable UNSET is not set and ${UNSET} gives no default")
 	expectErrors(t, `jwt: {secret: "${SET"}`, "jwt.secret: must close ${ with }, or write $${ for a literal ${")
-	expectErrors(t, `server: {port: "${SET}"}`, `server.port: must be a whole number, got "x"`)
+	expectErrors(t, `server: {port: "${SET}"}`, `server.port: must be a whole number, got "x"`) // SET is x
 
 	expectErrors(t, "", "must hold a configuration, got an empty file")
 	expectErrors(t, " \n", "must hold a configuration, got an empty file")
@@ -402,7 +403,7 @@ func TestInvalidLimits(t *testing.T) {
 	f(`{rps: 1, key_by: user}, {rate: 100, per: hour, key_by: user},
 	   {rps: 1, key_by: "header:X-Tenant"}, {rps: 1, key_by: "claim:https://x/t"}`)
 
-	// Rates and waiting.
+	// Rates and waiting. The burst defaults to the rate, and a request can wait for at most 10 minutes.
 	f(`{rps: 1, cost: 2}`, ".cost: must be from 1 to the burst 1, got 2")
 	f(`{rps: 1, cost: -1}`, ".cost: must be from 1 to the burst 1, got -1")
 	f(`{rate: 5, per: week}`, `.per: must be one of second, minute, hour, day, got "week"`)
@@ -415,7 +416,7 @@ func TestInvalidLimits(t *testing.T) {
 	f(`{rps: 5, wait_ms: 600001}`, `.wait_ms: must be from 0 to 600000, got 600001`)
 	f(`{quota: 5, per: day, wait_ms: 5}`, `.wait_ms: must not be used with a quota, got 5`)
 
-	// Limits that count failed attempts.
+	// Limits that count failed attempts. Only 4xx and 5xx are failures, and a block lasts at most a day.
 	f(`{rps: 5, cost_from: "status:401,403", block_s: 900}`)
 	f(`{rps: 5, cost_from: "status:401,200"}`, `.cost_from: must be one of`)
 	f(`{rps: 5, cost_from: "status:401", cost: 2}`, `.cost: must not be used together with cost_from: status:CODES`)
@@ -466,6 +467,7 @@ func TestInvalidLimits(t *testing.T) {
 		`[1].name: must not be shared with a limit that has different settings, got "a"`)
 	f(`{rps: 5, key_by: "header:A", name: a}, {rps: 5, key_by: "header:B", name: a}`, `[1].key_by: must differ`,
 		`[1].name: must not be shared with a limit`)
+	// One more than MaxLimits, which is 8. All but the first also repeat its key_by.
 	f(strings.Repeat(`{rps: 5},`, 9), ": must have at most 8 elements, got 9", "[1].key", "[2].key", "[3].key",
 		"[4].key", "[5].key", "[6].key", "[7].key", "[8].key")
 }
@@ -505,7 +507,7 @@ func TestInvalidResponses(t *testing.T) {
 	f(`respond: {}, upstream: "http://a"`, "respond: must not be used together with upstream, got both")
 	f(`respond: {}, rate_limit: {concurrency: 4}`, "respond: must not be used with limits on the response of an "+
 		"upstream, got a limit of 4 concurrent requests for each IP address")
-	f(`retry: {attempts: 1}`, "upstream: ")
+	f(`retry: {attempts: 1}`, "upstream: ") // neither respond nor an upstream
 }
 
 func TestLimitDescribesItselfInWords(t *testing.T) {
@@ -618,7 +620,7 @@ func TestSettingsThatNeedARestart(t *testing.T) {
 	f(`otel: {endpoint: "jaeger:4318", service_name: other}`)
 	f("otel: off")
 	f("jwt: {issuer: other}")
-	f("cluster: {secret_key: a-key-of-many-bytes}", "cluster.secret_key")
+	f("cluster: {secret_key: a-key-of-many-bytes}", "cluster.secret_key") // the first key switches encryption on
 }
 
 // Gossip keys can change at run time. Encryption cannot be switched on or off.

@@ -159,8 +159,11 @@ func TestDefaultsFillInWhatARouteOmits(t *testing.T) {
 	}
 }
 
+// An invalid default is reported once, for the first route that inherits it.
 func TestErrorsInDefaultsHaveTheirLine(t *testing.T) {
 	t.Parallel()
+	// The mistakes are negative times, more than 10 attempts, no address, a name in the defaults, a header name with a
+	// space, and two headers that cannot be removed.
 	const text = `defaults:
   timeout_ms: -5
   retry: {attempts: 99}
@@ -181,7 +184,7 @@ routes:
 		"routes[0].allow[0]":                  4,
 		"defaults.name":                       5,
 		"routes[0].request_headers.set.a b":   7,
-		"routes[0].request_headers.remove[1]": 8,
+		"routes[0].request_headers.remove[1]": 8, // the default Date follows the route's own A
 		"defaults.response_headers.remove[0]": 9,
 		"routes[0].retry.backoff_ms":          11,
 		"routes[1].timeout_ms":                12,

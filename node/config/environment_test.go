@@ -14,7 +14,9 @@ import (
 )
 
 // deployment returns variables like those of Docker Compose. More names and values add to them or replace them. Each
-// secret contains the word "hidden".
+// secret contains the word "hidden". They are TRUSTED_PROXIES (10.0.0.1 and 10.0.0.2), ADMIN_HOST, ADMIN_TOKEN,
+// REDIS_ADDR (redis:6379), REDIS_PASSWORD, CLUSTER_BIND, CLUSTER_JOIN (gateway:7946), CLUSTER_SECRET_KEY and an empty
+// LOG_LEVEL.
 func deployment(more ...string) strictyaml.Lookup {
 	return env(append([]string{
 		"TRUSTED_PROXIES", "10.0.0.1, 10.0.0.2",
@@ -59,6 +61,8 @@ func TestEnvironmentTurnsTheOldestConfigIntoACluster(t *testing.T) {
 	}
 }
 
+// Each case is a file, and the variables of the deployment that it makes the gateway ignore: those for the keys that it
+// sets or switches off, and those that would then make no sense.
 func TestFileWinsOverEnvironment(t *testing.T) {
 	t.Parallel()
 
@@ -106,6 +110,7 @@ func TestFileWinsOverEnvironment(t *testing.T) {
 func TestErrorInDefaultNamesItsVariable(t *testing.T) {
 	t.Parallel()
 
+	// Each value is invalid for its key. The two secrets "hidden" are too short.
 	for name, value := range map[string]string{
 		"ADMIN_PORT":         "10.0.0.1:80",
 		"ADMIN_TOKEN":        "hidden",
@@ -129,7 +134,8 @@ func TestErrorInDefaultNamesItsVariable(t *testing.T) {
 	}
 }
 
-// A CI runner checks the file without the variables of the deployment.
+// A CI runner checks the file without the variables of the deployment. A timeout without an address has no effect,
+// which is an error. But the deployment may set REDIS_ADDR.
 func TestIncompleteCheckAllowsForEnvironmentDefaults(t *testing.T) {
 	t.Parallel()
 
@@ -159,6 +165,7 @@ func TestHealthCheckFindsPortInEnvironment(t *testing.T) {
 	}
 }
 
+// Each variable that supplies a default has a row in the reference, and Docker Compose passes it on to the nodes.
 func TestEnvironmentDefaultsAreDocumentedAndPassedOn(t *testing.T) {
 	t.Parallel()
 
@@ -245,6 +252,7 @@ func TestOnlySecretDefaultsComeFromFiles(t *testing.T) {
 	for _, setting := range empty.environmentDefaults() {
 		variables = append(variables, setting.variable+"_FILE", path)
 	}
+	// Another program may use this name for the level of its log file. It must be ignored, and not be opened.
 	variables = append(variables, "LOG_LEVEL_FILE", "debug")
 
 	cfg, err := Parse([]byte("routes: []"), deployment(variables...))

@@ -39,6 +39,7 @@ func TestInvalidForwardAuth(t *testing.T) {
 	f(`request_headers[0]: must be the name of a header, got "a b"`,
 		func(c *ForwardAuth) { c.RequestHeaders = []string{"a b"} })
 	f(`user_header: must be the name of a header, got "a b"`, func(c *ForwardAuth) { c.UserHeader = "a b" })
+	// The service may set Authorization, but no header that frames the request.
 	f("upstream_headers[1]: ", func(c *ForwardAuth) { c.UpstreamHeaders = []string{"Authorization", "Content-Length"} })
 	f("claims.tenant: must map a claim to a header", func(c *ForwardAuth) {
 		c.UserHeader = "X-User"

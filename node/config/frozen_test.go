@@ -6,7 +6,8 @@ import (
 )
 
 // An upstream that accepts connections but never responds keeps its share of the requests, unless a health check or a
-// timeout notices it.
+// timeout notices it. Only a timeout below the default of 120 s counts. With a single upstream, there is nothing to
+// fail over to.
 func TestWarningIfNothingNoticesAFrozenUpstream(t *testing.T) {
 	t.Parallel()
 	const (

@@ -5,6 +5,7 @@ import (
 	"testing"
 )
 
+// Limits with the same name share their buckets, so they must agree on how those work.
 func TestSharedNameAllowsOnlyCostAndExceptToDiffer(t *testing.T) {
 	t.Parallel()
 	f := func(common, onlyInSecond, wantErr string) {
@@ -26,7 +27,8 @@ routes:
 	f("rps: 10, cost_from: 'status:401'", "block_s: 60", refused)
 }
 
-// The real cost is known only from the response, so parallel requests can overdraw a budget.
+// The real cost is known only from the response, so parallel requests can overdraw a budget. The warning goes away if
+// an enforced concurrency limit applies to every caller who has the budget.
 func TestBudgetWithoutConcurrencyLimitIsWarning(t *testing.T) {
 	t.Parallel()
 	const head = `jwt: {secret: a-secret-of-more-than-thirty-two-bytes}
@@ -45,6 +47,7 @@ x-permits: &permits {key_by: user, concurrency: 4}
 			routes:        "{path: /a, rate_limit: [*budget, {concurrency: 4, shadow: true}]}",
 			wantWarningAt: "routes[0].rate_limit[0]",
 		},
+		// A variant also has the limits of its base, and a limit of failed logins is no budget.
 		{routes: "{path: /a, rate_limit: *permits}, {path: /a, headers: {A: b}, rate_limit: *budget}"},
 		{routes: "{path: /a, rate_limit: {rps: 1, cost_from: 'status:401'}}"},
 

@@ -33,7 +33,7 @@ func TestWeakSecretIsRejectedInProduction(t *testing.T) {
 		})
 	}
 
-	// Short secrets.
+	// A secret must be as long as the hash: 32 bytes for the default HS256, and 64 for HS512. strong has 38.
 	f("jwt: {secret: weak-one}", production, "jwt.secret"+mustBeStrong+"is shorter than 32 bytes (8)")
 	f("jwt: {secret: weak-one}", "", valid)
 	f("jwt: {secret: "+strong+", algorithms: [HS512]}", production,
@@ -194,6 +194,7 @@ func TestRiskySettingsGetAWarning(t *testing.T) {
 	f(routeWith("rate_limit: {rps: 5, key_by: user}, forward_auth: {url: 'http://login'}"), noWarning)
 	f(login+routeWith("rate_limit: {rps: 5, key_by: user}, forward_auth: off"), noUser)
 
+	// Without Redis, a quota does not survive a restart.
 	f("redis: {addrs: []}\n"+routeWith("name: a, rate_limit: {quota: 5, per: day}"),
 		"routes[0].rate_limit: the quota resets")
 	f("routes: [{path: '/health', upstream: 'http://a'}]", "routes[0] replaces /health of the gateway")
@@ -201,6 +202,7 @@ func TestRiskySettingsGetAWarning(t *testing.T) {
 		"server.builtin.ready is admin, but other machines cannot reach the admin port")
 }
 
+// Without Redis, the mode applies to every request: open would admit all, and closed none.
 func TestOnRedisDownWithoutRedisIsAWarning(t *testing.T) {
 	t.Parallel()
 	tests := []struct {

@@ -52,6 +52,7 @@ func TestWrongKeysInMigrationTablesAreFound(t *testing.T) {
 		}
 	}
 
+	// The defaults are 120 s and 5 s.
 	for _, code := range []string{"timeout_ms: 60000", "server: {read_timeout_ms: 60000}"} {
 		if checkDocumented(code) != nil || checkIsDefault(code) == nil {
 			t.Errorf("`%s` must be valid, but not the default", code)

@@ -8,7 +8,8 @@ import (
 )
 
 // usageFile returns a file whose route /usage has these keys, and whose route /api has the limits calls, team, app and
-// rate. The sections follow, and can begin with further routes.
+// rate. The sections follow, and can begin with further routes. calls is a quota by user, team one by the claim org,
+// and app one by user and a header; rate is no quota. /api accepts only the JWT issuer "own".
 func usageFile(keys, sections string) string {
 	return `
 jwt: {name: own, secret: a-secret-of-more-than-thirty-two-bytes}
@@ -37,7 +38,8 @@ func TestValidationOfUsageRoutes(t *testing.T) {
 		})
 	}
 
-	// What it can show.
+	// What it can show: at most 8 quotas (maxShownQuotas), which count only by user and claims. In a cluster, they must
+	// be in Redis.
 	f("auth_required: true, respond: {usage: [calls]}", "", valid)
 	f("auth_required: true, respond: {usage: []}", "", "routes[0].respond.usage: must name 1 to 8 quotas, got 0")
 	f("auth_required: true, respond: {usage: [a, b, c, d, e, f, g, h, i]}", "", "must name 1 to 8 quotas, got 9")
@@ -53,7 +55,8 @@ func TestValidationOfUsageRoutes(t *testing.T) {
 	f("respond: {usage: [calls]}", "defaults: {auth_required: true}", valid)
 	f("respond: {usage: [calls]}", `forward_auth: {url: "http://a"}`, "with user_header")
 
-	// For a quota that counts by a claim, the route itself must say whose claims it trusts.
+	// For a quota that counts by a claim, the route itself must say whose claims it trusts, if that is more than the
+	// issuer of /api. Without issuers, it would trust API keys too.
 	f("auth_required: true, respond: {usage: [team]}", "", "routes[0].issuers: must be written")
 	f("auth_required: true, respond: {usage: [team]}, issuers: [own]", "", valid)
 	f("auth_required: true, respond: {usage: [team]}, issuers: [api_keys]", "", valid)

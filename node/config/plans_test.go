@@ -37,7 +37,8 @@ func TestMistakesInPlans(t *testing.T) {
 	withLimit := func(limit string) string { return twoPlans + routeWithLimit("key_by: user, "+limit) }
 	withRule := func(rule string) string { return twoPlans + "plan_rules: [" + rule + "]" }
 
-	// by_plan gives a limit another number for some plans.
+	// by_plan gives a limit another number for some plans, which here are default and pro. A rate can be at most
+	// 100,000 a second, and a concurrency 10,000.
 	f("undeclared plan in by_plan", withLimit("rps: 1, by_plan: {por: 5}"),
 		`rate_limit.by_plan.por: must be one of the plans default, pro, got "por"; to declare a plan, write NAME: []`)
 	f("by_plan without plans", routeWithLimit("rps: 1, by_plan: {pro: 5}"),
@@ -120,6 +121,7 @@ routes:
 	}
 }
 
+// Each file also has a JWT secret, and the plans default and pro.
 func TestWarningsAndNotesAboutPlans(t *testing.T) {
 	t.Parallel()
 	const (
@@ -135,6 +137,7 @@ func TestWarningsAndNotesAboutPlans(t *testing.T) {
 			text:    publicRoute + officeRule,
 			wantNot: "by_plan has no effect",
 		},
+		// The note advises trusted_proxies: behind an unlisted load balancer in that network, all clients would match.
 		{name: "a private network", text: officeRule, want: "server.trusted_proxies"},
 		{
 			name:    "a private network behind a trusted proxy",
@@ -142,6 +145,7 @@ func TestWarningsAndNotesAboutPlans(t *testing.T) {
 			wantNot: "server.trusted_proxies",
 		},
 		{
+			// The plan is known only after the middleware, so the limit is checked too late to protect it.
 			name: "middleware behind by_plan",
 			text: `
 routes:
@@ -279,7 +283,8 @@ plans:
 	f("cost_from: bytes", "", "plans.pro.cost_from: must be bytes as in plans.default")
 	f(`key_by: [user, "header:A"]`, `key_by: ["header:A", user]`, "plans.pro.key_by: must be user, header:A as in")
 
-	// These differences do not affect the counter, or the quotas do not share one.
+	// These differences do not affect the counter. Or the quotas do not share one, because they have different names or
+	// count addresses.
 	f("", "time_zone: UTC, cost: 2, strict: true, shadow: true", valid)
 	f("name: calls", "name: traffic, cost_from: bytes", valid)
 	f("key_by: ip", "key_by: ip, time_zone: Asia/Tokyo", valid)

@@ -34,6 +34,8 @@ func TestInvalidResponseHeaders(t *testing.T) {
 		"routes[0].response_headers.remove[0]: ")
 }
 
+// The * must be the whole first label, above localhost or a domain with a dot, because anybody can have a name below
+// *.com. The rest must be as browsers write it: with a scheme, and without a path or the default port.
 func TestWildcardInAnOriginStandsOnlyForSubdomains(t *testing.T) {
 	t.Parallel()
 	for _, origin := range []string{

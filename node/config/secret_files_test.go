@@ -6,6 +6,8 @@ import (
 	"testing"
 )
 
+// KEY_FILE names a file with the value of KEY. Only its last line break is dropped, and nothing in it is expanded. An
+// empty variable counts as not set.
 func TestVariableIsReadFromFile(t *testing.T) {
 	t.Parallel()
 

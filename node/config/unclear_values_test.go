@@ -56,9 +56,12 @@ func TestVariableThatWouldNotBeExpandedIsAnError(t *testing.T) {
 	expectError(t, `admin: {token: "${NEW:-${PLANTED_ADMIN_TOKEN}}"}`, "admin.token: must not nest variables")
 	expectError(t, `jwt: {secret: "${KEY:-${OLD}}"}`, "jwt.secret: must not nest variables")
 
+	// These secrets merely contain a $. So does the value of DOLLAR.
 	expectError(t, `jwt: {secret: ["${DOLLAR}", "pa$sword", "pa$$word", "$2y$10$hash"]}`, valid)
 }
 
+// An empty value would drop a tenant from the upstream's URL, or let a condition match far more requests. ${EMPTY:-}
+// says that it is intended.
 func TestEmptyVariableThatChangesTheMeaningIsAnError(t *testing.T) {
 	t.Parallel()
 	const want = ": must not contain an empty variable, got ${EMPTY}"
@@ -71,6 +74,7 @@ func TestEmptyVariableThatChangesTheMeaningIsAnError(t *testing.T) {
 }
 
 // A variant inherits the headers and the query that its base adds. A credential among them is meant for the base only.
+// A value counts as one if it comes from a variable, or if it is fixed and has a name such as Authorization.
 func TestVariantDoesNotSendACredentialToAnotherUpstream(t *testing.T) {
 	t.Parallel()
 	f := func(base, variant, want string) {
@@ -103,6 +107,8 @@ routes:
 	f(query, `upstream: "http://a/v2", rewrite: "?code="`, "must not switch off")
 }
 
+// X-Key and key count as credentials by their names, so a variant with another upstream may decide about them. It still
+// inherits X-Role and tenant.
 func TestVariantRepeatsReplacesOrRemovesACredential(t *testing.T) {
 	t.Parallel()
 	const base = `request_headers: {set: {X-Key: a, X-Role: guest}}, rewrite: "?tenant=t&key=a"`

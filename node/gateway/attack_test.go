@@ -31,11 +31,12 @@ routes:
 `)
 	harness.WaitForRedis(t, node)
 
-	// The lockout begins after 120 failed attempts. The other 30 requests would use up the 5 permits if they leaked.
+	// The guard rejects requests without a signature. The lockout begins after 120 of them: the bursts of the two
+	// built-in limits, failedAuthRPS (20) and floodRPS (100). The other 30 would use up the 5 permits if they leaked.
 	for range 150 {
 		node.Get("/a")
 	}
-	clock.Advance(2 * time.Second) // the client is no longer locked out
+	clock.Advance(2 * time.Second) // ends the lockout, because both limits refill within a second
 
 	testutil.Eventually(t, "a signed request gets a permit", func() bool {
 		return node.Get("/a", "X-Signature", "right").Status == 200
@@ -78,6 +79,7 @@ func TestHeadersOfMiddlewareCannotBeForged(t *testing.T) {
 		{"X-Tenant-Id", "forged"},
 		{"X_tenant_id", "forged"},
 		{"X-Tenant_Id", "forged"},
+		// A proxy removes the headers that Connection names.
 		{"Connection", "X-Tenant-Id"},
 		{"Connection", "keep-alive, x-tenant-id"},
 		{"Connection", "close, X-Tenant-Id"},
@@ -115,6 +117,7 @@ func TestCookiesPassMiddleware(t *testing.T) {
 		},
 	})
 
+	// fasthttp would drop the cookie with JSON, and the quotes of b, if it parsed and wrote them.
 	const sent = `a={"x":"1","y":2}; b="1"`
 	for name, want := range map[string]string{"reads": sent, "sets": `b=2; a={"x":"1","y":2}`} {
 		t.Run(name, func(t *testing.T) {
@@ -126,8 +129,9 @@ func TestCookiesPassMiddleware(t *testing.T) {
 	}
 }
 
-// Fiber's timeout middleware writes its response just as the upstream fails, because both have the same deadline. If
-// the gateway changed it then, a buffer could belong to two responses.
+// If the upstream fails, the gateway must not touch what a middleware has written. Fiber's timeout middleware writes
+// its response at that very moment, because both have the same deadline, and a buffer could then belong to two
+// responses.
 func TestFailedUpstreamLeavesTheResponseToMiddleware(t *testing.T) {
 	t.Parallel()
 	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"fallback": func(c fiber.Ctx) error {
@@ -146,7 +150,8 @@ func TestFailedUpstreamLeavesTheResponseToMiddleware(t *testing.T) {
 }
 
 // An attacker who has captured a signed body must not be able to prepend data to it. The first middleware reads the
-// beginning of the body, and gives up because it is not a form.
+// beginning of the body, and gives up because it is not a form. The second stands for one that checks a signature, and
+// must still see every byte that the upstream gets.
 func TestSignatureCoversTheWholeBody(t *testing.T) {
 	t.Parallel()
 	form := func(c fiber.Ctx) error {
@@ -162,7 +167,7 @@ routes:
   - {path: /a, upstream: "${UPSTREAM}", middleware: [form, size]}
 `)
 
-	for _, length := range []int{5000, 50_000} {
+	for _, length := range []int{5000, 50_000} { // below and above the 8 KiB that arrive with the header
 		notAForm := strings.Repeat("x", length)
 		resp := harness.Request(t, "POST", node.URL("/a"), notAForm, "Content-Type", "multipart/form-data; boundary=b")
 

@@ -54,11 +54,12 @@ func TestMiddlewareAndUpstreamGetTheWholeBody(t *testing.T) {
 		}
 	}
 
-	f("/read/a", fiber.DefaultBodyLimit+1) // the route's limit applies, not Fiber's
+	f("/read/a", fiber.DefaultBodyLimit+1) // above Fiber's 4 MiB, but the route's limit of 10 MB applies
 	f("/peek/a", 100_000)                  // the first 512 bytes were already taken from the stream
 }
 
-// Once a middleware has read the raw bytes as the reference describes, c.Body decompresses them.
+// The gateway lets no middleware read an encoded body. This one gets the raw bytes by hiding Content-Encoding for a
+// moment, as the reference describes. Its later c.Body decompresses them, which must stop at Fiber's limit of 4 MiB.
 func TestDecompressionByMiddlewareIsBounded(t *testing.T) {
 	t.Parallel()
 

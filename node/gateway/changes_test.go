@@ -38,6 +38,7 @@ func TestMiddlewareCanChangeHeadersBodiesAndTheStatus(t *testing.T) {
 	resp := harness.Request(t, "POST", node.URL("/change/x?a=1"), "original",
 		"X-Removed", "1", "X-Forwarded-Host", "forged")
 
+	// The method, the path, the parameter a, the client's address, the body and the host.
 	if got, want := resp.Header.Get("X-Seen"), "POST /change/x 1 127.0.0.1 original 127.0.0.1"; got != want {
 		t.Errorf("the middleware has seen %q, want %q", got, want)
 	}
@@ -122,7 +123,7 @@ func TestResponseThatBreaksOffWhileMiddlewareReadsItIsA502(t *testing.T) {
 	node, upstream := startRoutePerMiddleware(t, gateway.Middleware{"reads": readResponse})
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", "200000")
-		w.Write(make([]byte, 100_000))
+		w.Write(make([]byte, 100_000)) // only half of what it has announced
 	})
 
 	node.Get("/reads/x").CheckProblem(t, 502, "upstream-failed")
@@ -146,6 +147,8 @@ func TestSetReplacesAllHeadersOfTheClient(t *testing.T) {
 	}
 }
 
+// Fiber can wrap a chunked body in a reader of its own. That would look as if a middleware had replaced the body with a
+// stream, which fails the request.
 func TestUploadOfUnknownLengthPassesMiddleware(t *testing.T) {
 	t.Parallel()
 
@@ -169,6 +172,7 @@ func TestMiddlewareLeavesFlashCookieAlone(t *testing.T) {
 	t.Parallel()
 
 	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"next": passOn})
+	// 90 is an empty list in Fiber's encoding, which is MessagePack in hex.
 	if got := node.Get("/next/a", "Cookie", "fiber_flash=90").Header.Get("Set-Cookie"); got != "" {
 		t.Errorf("got Set-Cookie: %s, want none", got)
 	}

@@ -69,6 +69,7 @@ func TestRequestInMiddleware(t *testing.T) {
 	}
 	node, upstream := startRoutePerMiddleware(t, handlers)
 
+	// Each request is a POST to /MIDDLEWARE/a?id=1 with the cookie a=b, on the route /MIDDLEWARE/*.
 	const json = `{"id":7}`
 	form := func(fileSize int) string {
 		return "--b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"a.txt\"\r\n\r\n" +
@@ -81,7 +82,7 @@ func TestRequestInMiddleware(t *testing.T) {
 		wantBody, wantAdded string // the body and X-Added at the upstream
 	}{
 		{middleware: "url", wantSeen: "POST /url/a /url/a?id=1 1 127.0.0.1 http b"},
-		{middleware: "params", wantSeen: "none a"},
+		{middleware: "params", wantSeen: "none a"}, // the route has no :id, and * matches a
 		{middleware: "change", body: json, wantBody: json, wantAdded: "1"},
 		{middleware: "bind", contentType: "application/json", body: json, wantSeen: "{7} {1} <nil>", wantBody: json},
 		{
@@ -102,7 +103,7 @@ func TestRequestInMiddleware(t *testing.T) {
 		{
 			middleware:  "form",
 			contentType: "multipart/form-data; boundary=b",
-			body:        form(50_000),
+			body:        form(50_000), // more than the 8 KiB that arrive with the header, so it is streamed
 			wantSeen:    "a.txt 50000",
 			wantBody:    form(50_000),
 		},
@@ -286,7 +287,7 @@ routes:
 	}
 
 	_, _ = io.WriteString(conn, "\x81\x82\x00\x00\x00\x00hi") // a masked text frame
-	frame := make([]byte, 4)
+	frame := make([]byte, 4)                                  // the upstream echoes it: two bytes of header, no mask, and the text
 	if _, err := io.ReadFull(reader, frame); err != nil || string(frame) != "\x81\x02hi" {
 		t.Errorf("got %q, %v, want the message back", frame, err)
 	}
@@ -314,6 +315,7 @@ func TestContextEndsWithTheClient(t *testing.T) {
 		},
 	})
 
+	// The middleware waits before the upstream is asked, after a small response, and after one that still streams.
 	for _, path := range []string{"/before/a", "/after/a", "/after/a?size=1000000"} {
 		for _, protocol := range bothProtocols {
 			ctx, cancel := context.WithCancel(t.Context())
@@ -379,6 +381,7 @@ func TestMiddlewareCannotUseTheConnection(t *testing.T) {
 		"hints": hints,
 	})
 
+	// c.Drop and c.End fail, and their errors become a 500. The request with the failed hints goes on to the upstream.
 	for _, protocol := range bothProtocols {
 		send(t, newClient(t, protocol), "GET", node.URL("/drop/a"), "").CheckProblem(t, 500, "internal")
 		send(t, newClient(t, protocol), "GET", node.URL("/end/a"), "").CheckProblem(t, 500, "internal")

@@ -28,7 +28,8 @@ func TestMain(m *testing.M) { harness.Main(m) }
 const localPorts = "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\n"
 
 // startRoutes runs a node with these sections, in which ${UPSTREAM} is the URL of the upstream, and with further keys
-// of the section server.
+// of the section server. The upstream echoes each request, unless its query asks for size=N bytes, status=N,
+// delay_ms=N, sse=N events or reset=1.
 func startRoutes(
 	tb testing.TB, upstream *harness.Upstream, handlers gateway.Middleware, sections string, serverKeys ...string,
 ) *harness.Node {
@@ -51,7 +52,8 @@ func routePerMiddleware(handlers gateway.Middleware, routeKeys ...string) string
 }
 
 // startRoutePerMiddleware runs an upstream, and a node whose route /NAME/* passes the middleware NAME. Each route gets
-// the further keys.
+// the further keys. The upstream echoes each request, unless its query asks for size=N bytes, status=N, delay_ms=N,
+// sse=N events or reset=1.
 func startRoutePerMiddleware(
 	tb testing.TB, handlers gateway.Middleware, routeKeys ...string,
 ) (*harness.Node, *harness.Upstream) {

@@ -13,6 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// The upstream sends 103 Early Hints, and then a 200. A browser must get both, also if the middleware runs the rest of
+// the request in another goroutine, as Fiber's timeout does.
 func TestInterimResponsesPassMiddleware(t *testing.T) {
 	t.Parallel()
 	handlers := gateway.Middleware{"next": passOn, "timeout": timeout.New(passOn, timeout.Config{Timeout: time.Minute})}

@@ -13,7 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// With 1 MiB for all clients, one can use 256 KiB. Each byte of a body needs two.
+// One client can use a quarter of max_buffered_bytes, which is 256 KiB here. A request body that a middleware reads
+// needs twice its size: for the gateway's buffer, and for fasthttp's copy.
 func TestMemoryForBodiesIsBounded(t *testing.T) {
 	t.Parallel()
 	waiting := make(chan struct{}, 100)
@@ -52,7 +53,7 @@ func TestMemoryForBodiesIsBounded(t *testing.T) {
 		t.Errorf("a body that no middleware reads was not forwarded: %d bytes", got.BodyBytes)
 	}
 
-	// A client that uses its whole share gets a 503 for further bodies.
+	// While one body holds 200 kB, a second would fit by itself but not beside it. So it gets a 503 instead of a 413.
 	done := make(chan int, 1)
 	go func() {
 		status := 503 // the memory of the last request may not be free yet
@@ -114,12 +115,13 @@ func TestBreakerOpensAfterTimeoutsBehindMiddleware(t *testing.T) {
 	t.Parallel()
 	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"next": passOn}, "timeout_ms: 50")
 
-	// Each request times out with a 504, until the breaker opens and responds with 503.
+	// Each request times out with a 504. After 5 failures, the default, the breaker opens and responds with 503.
 	testutil.Eventually(t, "the breaker is open",
 		func() bool { return node.Get("/next/a?delay_ms=60000").Status == 503 })
 }
 
-// Each field of a form needs memory of its own when a middleware reads one. A client can use 1 MiB here.
+// When a middleware reads a form, each field needs 100 bytes of memory (bytesPerField). A client can use a quarter of
+// max_buffered_bytes, which is 1 MiB here.
 func TestMemoryForFormsIsBounded(t *testing.T) {
 	t.Parallel()
 	readForm := func(c fiber.Ctx) error { return c.SendString(c.FormValue("last")) }
@@ -142,6 +144,6 @@ routes: [{path: /form, respond: {}, middleware: [form]}]
 		})
 	}
 
-	f("100 kB in long fields", "a="+strings.Repeat("x", 100)+"&", 200) // 970 fields
-	f("100 kB in tiny fields", "a&", 413)                              // 50,000 fields, at 100 bytes each
+	f("100 kB in long fields", "a="+strings.Repeat("x", 100)+"&", 200) // 970 fields need 97 kB
+	f("100 kB in tiny fields", "a&", 413)                              // 50,000 fields need 5 MB
 }

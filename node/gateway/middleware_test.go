@@ -58,7 +58,7 @@ func TestUpstreamGetsTheBodyWhoseSignatureAMiddlewareHasChecked(t *testing.T) {
 		"max_body_bytes: 1000000",
 		"rate_limit: [{key_by: user, rate: 1, per: day, burst: 6}]") // one for each request below
 
-	// fasthttp reads up to 8 KiB with the header, and streams the rest.
+	// fasthttp reads up to 8 KiB with the header, and streams the rest. The last size is just below max_body_bytes.
 	for _, size := range []int{0, 10, 8 << 10, 8<<10 + 1, 100_000, 999_999} {
 		body := strings.Repeat("x", size)
 
@@ -74,7 +74,7 @@ func TestMiddlewareCanIgnoreTheBody(t *testing.T) {
 	t.Parallel()
 	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"next": passOn}, "max_body_bytes: 1000000")
 
-	// fasthttp reads up to 8 KiB with the header, and streams the rest.
+	// fasthttp reads up to 8 KiB with the header, and streams the rest. The last size is just below max_body_bytes.
 	for _, size := range []int{10, 8<<10 + 1, 999_999} {
 		body := strings.Repeat("x", size)
 		if got := nodetest.Received(t, harness.Request(t, "POST", node.URL("/next/a"), body)); got.Body != body {
@@ -109,8 +109,9 @@ func TestAbandonedHandlerEndsItsRequest(t *testing.T) {
 		t.Errorf("a quick request got %d and %s", resp.Status, resp.Body)
 	}
 
-	// No handler returns by itself. One that returned at the deadline would race with Fiber's timer, and might get a
-	// 408.
+	// The handler hangs before the upstream, after a small response, or after a streamed one; in the last case, the
+	// upstream is too slow as well. No handler returns by itself: one that returned at the deadline would race with
+	// Fiber's timer, and might get a 408.
 	queries := []string{"slow=before", "slow=after", "slow=after&size=1000000", "slow=after&delay_ms=10000"}
 	for _, query := range queries {
 		for range 3 {

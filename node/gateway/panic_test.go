@@ -36,7 +36,8 @@ func (p panicker) Close() error {
 	return nil
 }
 
-// This code of a middleware runs after the handler has returned, or in another goroutine.
+// Each middleware leaves code behind that panics after the handler has returned, or in another goroutine: in a response
+// stream, a stream writer, or a local value that Fiber closes. Outside a handler, such a panic could end the process.
 func TestPanicAfterTheHandlerDoesNotEndTheProcess(t *testing.T) {
 	t.Parallel()
 	panics := func(*bufio.Writer) { panic("in the writer") }
@@ -97,7 +98,8 @@ func TestNilPointerAsErrorReleasesTheUpstreamConnection(t *testing.T) {
 	middleware := gateway.Middleware{"fiber": failWith((*fiber.Error)(nil)), "unwrap": failWith((*fs.PathError)(nil))}
 	node, _ := startRoutePerMiddleware(t, middleware, "connections: {max: 1, max_per_client: 1}")
 
-	// There is one connection, so the second request gets through only if the first has released it.
+	// There is one connection, and a response of 100 kB is streamed, so it is still in use when the middleware fails.
+	// The second request gets through only if the first has released it.
 	for _, name := range slices.Sorted(maps.Keys(middleware)) {
 		for range 2 {
 			node.Get("/"+name+"/a?size=100000").CheckProblem(t, 500, "internal")

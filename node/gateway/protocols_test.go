@@ -101,6 +101,7 @@ func TestTrailersPassMiddlewareAndCache(t *testing.T) {
 	for name, protocol := range map[string]httpVersion{"http1": http1, "http2": http2} {
 		t.Run(name, func(t *testing.T) {
 			client := newClient(t, protocol)
+			// One Cache-Control forbids storing the response, and the other allows it.
 			for _, cacheControl := range []string{"private", "max-age=60"} {
 				resp := openResponse(t, client, "GET", node.URL("/passes/"+name+"?"+cacheControl), "")
 				hasHeader <- struct{}{}

@@ -62,6 +62,8 @@ routes:
 	}
 }
 
+// Each host has a bucket of its own, with one request a day. The header Host must survive the copy of the request that
+// the middleware gets.
 func TestLimitByHostBehindMiddleware(t *testing.T) {
 	t.Parallel()
 	node := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"next": passOn}, `
@@ -86,6 +88,7 @@ routes:
 // The gateway does not wait for the end of a trailer section, because it would have to buffer thousands of lines.
 func TestTrailersAreRejectedAtTheFirstLine(t *testing.T) {
 	t.Parallel()
+	// With this read timeout, a gateway that waited would respond only long after the client's deadline.
 	node := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{}, oneRoute, "read_timeout_ms: 600000")
 	trailers := strings.Repeat("a:\r\n", 3000)
 
@@ -176,7 +179,8 @@ routes:
   - {path: "/*", upstream: "${UPSTREAM}", translate_destination: false}
 `)
 
-	// An open breaker would respond with 503.
+	// By default, 5 failures open the breaker, which would then respond with 503. The upstream stands for a server that
+	// refuses port 9, and translate_destination is off so that it sees this port.
 	const request = "MOVE /a HTTP/1.1\r\nHost: a\r\nDestination: http://a:9/b\r\n\r\n"
 	for i := range 20 {
 		if got := harness.RequestRaw(t, node.Addr, request).Status; got != 502 {
@@ -185,6 +189,8 @@ routes:
 	}
 }
 
+// fasthttp drops or rewrites some cookies when it parses them. If a middleware could not see and delete such a cookie,
+// a client could smuggle it to the upstream. A middleware that only reads must leave it as it was sent.
 func TestMiddlewareDeletesCookiesThatFasthttpCannotParse(t *testing.T) {
 	t.Parallel()
 	node, _ := startRoutePerMiddleware(t, gateway.Middleware{
@@ -216,6 +222,8 @@ func TestMiddlewareDeletesCookiesThatFasthttpCannotParse(t *testing.T) {
 	}
 }
 
+// The test's client is a trusted proxy, so its forwarding headers make up the URL. That omits 443, the default of
+// https.
 func TestMiddlewareSeesThePortOfAProxy(t *testing.T) {
 	t.Parallel()
 	showURL := func(c fiber.Ctx) error { return c.SendString(c.BaseURL()) }
@@ -250,7 +258,7 @@ func TestTrailersOfOneRequestDoNotRejectAnother(t *testing.T) {
 		"Content-Length: x\r\n\r\n",
 		"Transfer-Encoding: chunked\r\n\r\n",
 	} {
-		for range 10 {
+		for range 10 { // it is a matter of chance whether the next client gets the same header object
 			// One client declares a trailer, and leaves in the middle of its request.
 			conn, err := net.Dial("tcp", node.Addr)
 			if err != nil {

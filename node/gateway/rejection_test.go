@@ -73,6 +73,7 @@ func TestErrorsOfMiddlewareBecomeResponses(t *testing.T) {
 			wantHeader: "X-Status",
 		},
 		{query: "how=twice", wantStatus: 500, wantText: internal, wantHeader: "X-Before"},
+		// The middleware passes this one on. The empty fail= means nothing to the upstream.
 		{query: "how=fine&status=503&fail=", wantStatus: 503, wantHeader: "X-Before"}, // the upstream's own 503
 	}
 	for _, test := range tests {
@@ -101,7 +102,8 @@ func TestErrorsOfMiddlewareBecomeResponses(t *testing.T) {
 	}
 }
 
-// A middleware can return an error of its own after another one has responded or failed.
+// A middleware can return an error of its own after another one has responded or failed. The log names outer in both
+// cases, because the client gets its error.
 func TestLogNamesTheMiddlewareThatFailed(t *testing.T) {
 	t.Parallel()
 	outer := func(c fiber.Ctx) error {
@@ -163,7 +165,8 @@ routes:
 	}{
 		{path: "/limited", want401: 3, wantCalls: 3}, // the burst
 
-		// Without a limit, 20 failed attempts get a 401. After 100 more, the middleware is no longer called.
+		// Without a limit, two built-in ones apply. The first 20 failures (failedAuthRPS) get a 401, and the next 100
+		// (floodRPS) a 429. Then the address is locked out, and the middleware is no longer called.
 		{path: "/unlimited", want401: 20, wantCalls: 120},
 	}
 	for _, test := range tests {
@@ -217,7 +220,7 @@ routes:
 		t.Errorf("the upstream got the headers %v, want the user acme", got.Headers)
 	}
 
-	// The claim plan selects the burst. Each plan is tried by a new user.
+	// The claim plan selects the burst: 5 for gold, and the default plan's 2 without one. Each is tried by a new user.
 	for plan, want := range map[string]int{"gold": 5, "": 2} {
 		admitted := 0
 		for range 10 {

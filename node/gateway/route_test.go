@@ -57,11 +57,13 @@ routes:
 		})
 	}
 
+	// The scopes are those of the claims scope and scp together.
 	for range 2 { // the second time, the token comes from the cache
 		const want = "route=users org=map[id:9007199254740993] scopes=[read write admin] number=7 id=7 rest=a%20b/c"
 		f("/users/7/a%20b/c", want, "Authorization", token)
 	}
 	f("/old/people/8", "route=users org=<nil> scopes=[] number=8 id=8 rest=none")
+	// A route without a name is called by its path. This one has no :id.
 	f("/partner", "route=/partner org=<nil> scopes=[hooks] number=0 id= rest=none")
 }
 
@@ -108,7 +110,7 @@ routes:
 		}
 	}
 
-	expect("/default", "default")
+	expect("/default", "default") // greet repeats its text once unless times says otherwise
 	expect("/none", "")
 	expect("/own", "hihi")
 	expect("/own", "hihi", "X-Variant", "1") // a variant inherits the settings
@@ -166,6 +168,7 @@ func TestMiddlewareSettingsAreChecked(t *testing.T) {
 	f("greet", `greet:
       text: s3cret
       times: 0`, at+"greet.times: must be at least 1, got 0 (line 8)")
+	// The decoder panics for a uint8. That mistake of a middleware's author must become an error too.
 	f("greet", "greet: {small: 1}",
 		at+"greet: cannot be read into *gateway_test.greeting: BUG: config field of kind uint8 (line 6)")
 	f("greet", "{}", at+"greet: needs a text (line 6)")
@@ -203,8 +206,8 @@ routes:
 		wantBody     string
 	}{
 		{method: "BAN", path: "/guarded", wantStatus: 405, wantBody: `"code":"method-not-allowed"`},
-		{method: "PROPFIND", path: "/guarded", wantStatus: 200, wantBody: "served"},
-		{method: "BAN", path: "/both", wantStatus: 200, wantBody: "served"}, // on the route without middleware
+		{method: "PROPFIND", path: "/guarded", wantStatus: 200, wantBody: "served"}, // a known method of WebDAV
+		{method: "BAN", path: "/both", wantStatus: 200, wantBody: "served"},         // on the route without middleware
 	}
 	for _, test := range tests {
 		resp := harness.Request(t, test.method, node.URL(test.path), "")

@@ -22,6 +22,8 @@ func TestMiddlewareSeesThePublicURL(t *testing.T) {
 	middleware := gateway.Middleware{
 		"csrf": csrf.New(),
 		"show": func(c fiber.Ctx) error {
+			// The URL, whether it is https, the client's address twice, the credentials, and the user that a proxy
+			// names.
 			reportSeen(c, c.BaseURL()+c.OriginalURL(), c.Secure(), c.IP(),
 				c.Get("X-Real-Ip"), c.Get("Authorization"), "user:"+c.Get("X-Forwarded-User"))
 			return c.Next()
@@ -112,6 +114,7 @@ func TestReplacedBodyIsForwardedOrFails(t *testing.T) {
 		},
 	})
 
+	// One body arrives with the header, and the other exceeds 8 KiB, so it is streamed.
 	for _, body := range []string{`{"role":"admin"}`, strings.Repeat(" ", 50_000)} {
 		for _, contentType := range []string{"application/json", "multipart/x", "multipart/form-data; boundary=b"} {
 			resp := harness.Request(t, "POST", node.URL("/replace/a"), body, "Content-Type", contentType)
@@ -123,7 +126,8 @@ func TestReplacedBodyIsForwardedOrFails(t *testing.T) {
 	}
 }
 
-// A filter must not approve a body that it could not read.
+// A filter must not approve a body that it could not read. So reading an encoded body is a 415. A middleware may ignore
+// the body, or hide Content-Encoding while it reads the raw bytes.
 func TestMiddlewareCanReadAnEncodedBodyOnlyAsRawBytes(t *testing.T) {
 	t.Parallel()
 	node, _ := startRoutePerMiddleware(t, gateway.Middleware{
@@ -144,6 +148,7 @@ func TestMiddlewareCanReadAnEncodedBodyOnlyAsRawBytes(t *testing.T) {
 		},
 	})
 
+	// One body arrives with the header, and the other exceeds 8 KiB, so it is streamed.
 	for _, body := range []string{"small", strings.Repeat("x", 50_000)} {
 		for _, encoding := range []string{"gzip", "unknown", "compress", "gzip, unknown"} {
 			t.Run(testutil.CaseName(encoding, len(body)), func(t *testing.T) {
@@ -179,7 +184,7 @@ routes:
   - {path: /other, respond: {}, middleware: [next]}
 `)
 
-	for range 150 { // the lockout begins after 120 failed attempts
+	for range 150 { // the lockout begins after 120 failures: failedAuthRPS (20) plus floodRPS (100)
 		node.Get("/guarded")
 	}
 

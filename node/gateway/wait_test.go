@@ -29,7 +29,8 @@ routes:
     middleware: [next]
     `+slowQueue, gateway.Middleware{"next": passOn})
 
-	// Ann's first request takes one global token. Two more wait and give up, and would have taken the other two.
+	// Ann's first request takes one of the 3 global tokens, and her burst of 1 in slowQueue. Two more wait there and
+	// give up, and would have taken the other two.
 	node.Get("/a", "X-Caller", "ann")
 	for range 2 {
 		conn, _ := nodetest.Dial(t, node, "GET /a HTTP/1.1\r\nHost: a\r\nX-Caller: ann\r\n\r\n")
@@ -63,7 +64,7 @@ func TestUpstreamTimeoutAfterWaitBehindMiddleware(t *testing.T) {
 		"timeout_ms: 50",
 		`rate_limit: {key_by: "header:X-Caller", rps: 50, burst: 1, wait_ms: 60000}`)
 
-	// One request passes at once, and the other three wait in the queue first.
+	// One request passes at once, and the other three wait in the queue first, for up to 20, 40 and 60 ms.
 	var all sync.WaitGroup
 	for range 4 {
 		all.Go(func() {
@@ -91,6 +92,8 @@ routes:
 
 	// A long stream keeps the only permit.
 	openResponse(t, newClient(t, http1), "GET", node.URL("/queue?sse=1000&every_ms=1000"), "")
+	// The stream has taken 1 of the 10 global tokens. Each request for /queue times out after 10 ms and must cost
+	// nothing, so 9 of the 20 for /other are admitted: fewer without the refund, and more with two.
 	admitted := 1
 
 	for range 20 {
@@ -127,6 +130,7 @@ func TestDeadlineOfMiddlewareEndsWithTheResponseHeader(t *testing.T) {
 
 	node.Get("/short/a?delay_ms=600000").CheckProblem(t, 504, "upstream-timeout")
 
+	// 5 MB are streamed, so most of them are read after the middleware has returned.
 	if resp := node.Get("/long/a?size=5000000"); len(resp.Body) != 5_000_000 {
 		t.Errorf("got status %d and %d bytes, want the whole body", resp.Status, len(resp.Body))
 	}

@@ -25,7 +25,8 @@ func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 	first, firstLines := start("first")
 	second, secondLines := start("second")
 
-	// There are more changes than the list keeps. Each nearly fills a field, because é has two bytes.
+	// There are more changes than the 200 that the list keeps. The difference is 13 bytes short of the 8 KiB at which a
+	// field is truncated (é has two bytes), so every node must log all of it.
 	const changes = maxEvents + 10
 	difference := strings.Repeat("é", maxFieldBytes/2-10) + "the end"
 	for i := range changes {

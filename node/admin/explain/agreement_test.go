@@ -252,6 +252,7 @@ func TestAgreesWithARunningGateway(t *testing.T) {
 		gateway.Stop()
 	}
 
+	// The random requests must have reached each kind of response often enough.
 	t.Log("requests by status:", statuses)
 	for _, status := range []int{200, 204, 308, 400, 401, 403, 404, 405, 413, 418, 431} {
 		if statuses[status] < 10 {

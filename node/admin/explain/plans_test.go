@@ -20,6 +20,8 @@ func TestExplanationNamesThePlanAndItsLimits(t *testing.T) {
 	t.Parallel()
 	explainer := load(t, plansConfig)
 
+	// In plansConfig, /search allows 1 request a second, 20 for pro, and any number for office; the default plan adds a
+	// quota of 9. A rate below 20 a second is strict by default.
 	expect(t, explainer, getWithClaims("/search", "sub=ann"), "plan      default (by default)\n",
 		"1 requests per second for each user, burst 1, strict; counted as ann", "plans.default: 9 requests")
 	expect(t, explainer, getWithClaims("/search", "sub=ann", "plan=pro"), "plan      pro (by claim)\n")
@@ -41,6 +43,8 @@ func TestExplanationNamesThePlanAndItsLimits(t *testing.T) {
 
 func TestExpectationCanNameAPlan(t *testing.T) {
 	t.Parallel()
+	// In plansConfig, the group premium has the plan pro, and 10.0.0.0/8 the plan office. Other users have the plan
+	// default, and other anonymous callers none.
 	const tests = `
 - {request: GET /search, claims: {groups: premium}, plan: pro}
 - {request: GET /search, plan: ""}

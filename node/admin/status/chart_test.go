@@ -53,7 +53,9 @@ func runChart(openedAt int, nodes ...chartNode) (*clusterTraffic, Chart) {
 	return traffic, traffic.chart(now)
 }
 
-// Each point is the cluster's rate over 5 seconds: 10 for each member. The 18 seconds give 4 points.
+// Each point is the cluster's rate over 5 seconds: 10 for each member. The 18 seconds give 4 points. A point is
+// incomplete if a member's requests in it are unknown: its status never arrived or has no steps, or this node did not
+// run yet.
 func TestChartMarksWhatIsUnknown(t *testing.T) {
 	t.Parallel()
 	always := chartNode{until: 18}
@@ -121,6 +123,8 @@ func TestChartAddsRatesButNotPercentiles(t *testing.T) {
 	_, chart := runChart(alwaysOpen, chartNode{until: 10}, chartNode{until: 10})
 
 	got := chart.Points[0]
+	// In each second, each of the two nodes has 10 served requests, 3 limited, 2 other 4xx and 1 failure. Their 99th
+	// percentiles are 1 ms and 2 ms.
 	want := ChartPoint{At: got.At, Served: 2 * 10, Limited: 2 * 3, ClientErrors: 2 * 2, Failed: 2 * 1, WorstP99MS: 2}
 	if got != want {
 		t.Errorf("got %+v, want %+v", got, want)
@@ -130,7 +134,7 @@ func TestChartAddsRatesButNotPercentiles(t *testing.T) {
 func TestChartIsBounded(t *testing.T) {
 	t.Parallel()
 
-	// The first node runs for much longer than the chart covers, and the second leaves early.
+	// The chart covers 300 s, in 60 points. The first node runs for much longer, and the second leaves early.
 	traffic, chart := runChart(alwaysOpen, chartNode{until: 1001}, chartNode{until: 10})
 
 	if got := len(traffic.members); got != 1 {

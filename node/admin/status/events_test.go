@@ -69,9 +69,10 @@ func TestEachChangeOfTheClusterIsAnEvent(t *testing.T) {
 	f("a drain", changeMember("b", func(m *cluster.Member) { m.Draining = true }), "node info: b is draining")
 	f("a member without Redis", changeMember("b", func(m *cluster.Member) { m.WithoutRedis = true }),
 		"redis error: b Redis unavailable, using local limits")
+	// It reports no hash, which is not another configuration.
 	f("a member of an earlier release", func(s *clusterState) { s.members["b"] = cluster.Member{} })
 
-	// Configurations.
+	// Configurations. An event has the first 8 characters of a hash.
 	f("another configuration", func(s *clusterState) { s.members["b"] = running("h2345678abc") },
 		"config info: b loaded configuration h2345678", "config error: cluster nodes run 2 different configurations")
 	f("an invalid file", changeMember("a", func(m *cluster.Member) { m.Rejected = true }),
@@ -105,6 +106,8 @@ func TestEachChangeOfTheClusterIsAnEvent(t *testing.T) {
 	}, "cache info: cache purged through b: tag item-42")
 }
 
+// Everything that was wrong in the first state has ended in the second, and each end is an event. Half-open counts as
+// open. That the purge is forgotten is no event.
 func TestEventsOfRecovery(t *testing.T) {
 	t.Parallel()
 	before := clusterState{

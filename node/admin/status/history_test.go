@@ -49,7 +49,7 @@ func TestHistoryIsBounded(t *testing.T) {
 func TestSeriesInUseDoNotChange(t *testing.T) {
 	t.Parallel()
 	past := &history{}
-	for i := range 2 * historySeconds {
+	for i := range 2 * historySeconds { // the series is full, so each new second drops the oldest
 		past.append(nil, map[string]Status{"a": {Stats: Stats{RPS: new(uint64(i))}}})
 	}
 	_, members, _ := past.snapshot()

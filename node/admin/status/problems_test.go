@@ -87,6 +87,7 @@ func TestProblemsOfBackends(t *testing.T) {
 		View{Breakers: []Breaker{{Backend: "a", State: "suspect"}, {Backend: "b", State: "half_open"}}},
 		"the breaker of b is open")
 
+	// Without a recent request, the open breaker would only be a note.
 	inUse := Backend{BackendStatus: pool.BackendStatus{Backend: "a"}, Load: Load{Recent: Responses{Requests: 1}}}
 	expectFindings(t, "a breaker that is open on another node",
 		View{Backends: []Backend{inUse}, Breakers: []Breaker{{Backend: "a", State: "closed", By: []string{"two"}}}},
@@ -234,11 +235,12 @@ func TestRouteIsDegradedWhenClientsKeepGivingUp(t *testing.T) {
 		})
 	}
 	healthy := phase{seconds: 100, served: 10}
-	hanging := phase{seconds: 31, givenUp: 10}
+	hanging := phase{seconds: 31, givenUp: 10} // its first and last second are 30 s apart; in 30 seconds, only 29
 
 	f("all give up", degraded, healthy, hanging)
 	f("for less than 30 s", fine, healthy, phase{seconds: 30, givenUp: 10})
 	f("and then are served", fine, hanging, phase{seconds: 1, served: 10})
+	// The first second of hanging has left the last minute, so the rest spans less than 30 s.
 	f("and then stay away", fine, hanging, phase{seconds: 30})
 	f("in one burst", fine, phase{seconds: 1, givenUp: 1000}, phase{seconds: 40})
 	f("in one burst, and then one is served", fine,
@@ -271,7 +273,8 @@ func TestClientsOfSeveralNodesGiveUp(t *testing.T) {
 	few := Responses{Requests: 4, ClientErrors: 4, GivenUp: 4}
 	allGiveUp := Responses{Requests: 100, ClientErrors: 100, GivenUp: 100}
 
-	f("a few on each node", "499", few, few, few)
+	f("a few on each node", "499", few, few, few) // 12 clients, and all requests
+	// The other two nodes serve 200, so only a third fail.
 	f("all on one node of three", "", allGiveUp, Responses{Requests: 200})
 }
 
@@ -295,7 +298,8 @@ func TestGivingUpNamesWhatClientsWaitFor(t *testing.T) {
 }
 
 // Each node remembers the last two random values that it has read from Redis. Nodes on one server have one in common.
-// The nodes here are called a, b and c.
+// The nodes here are called a, b and c. A node that has not read two values yet is not judged. The cause names the
+// smallest group.
 func TestNodesOnDifferentRedisServersAreAProblem(t *testing.T) {
 	t.Parallel()
 	f := func(name, wantCause string, nonces ...redisclient.Nonces) {

@@ -59,7 +59,7 @@ func (p *fakePeer) Send(members []string, _ string, message []byte) {
 	}
 }
 
-// start adds a member that publishes its status each second.
+// start adds a member that publishes its status each second. requests is the rate that the status reports.
 func (c *fakeCluster) start(t *testing.T, name string, requests uint64) *fakePeer {
 	p := &fakePeer{cluster: c, name: name}
 	p.statuses = newStatuses(p, time.Now)
@@ -87,7 +87,7 @@ func (c *fakeCluster) sentWithin(d time.Duration) int {
 	return c.network.Sent() - before
 }
 
-// 300 members send their statuses only while a collector is open, and only to the node that needs them.
+// 300 members send their statuses only while somebody looks at the cluster, and only to the node that needs them.
 func TestStatusesAreSentOnDemand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 300
@@ -103,13 +103,14 @@ func TestStatusesAreSentOnDemand(t *testing.T) {
 		viewer := fake.members["node-7"].statuses
 		start := time.Now()
 		viewer.wait()
-		if took := time.Since(start); took > 10*time.Millisecond {
+		if took := time.Since(start); took > 10*time.Millisecond { // a round trip takes 2 ms
 			t.Errorf("the statuses took %s, want them at once", took)
 		}
 		if got := viewer.current(); len(got) != size || *got["node-299"].RPS != 299 {
 			t.Errorf("got %d statuses, want the own status of each of %d members", len(got), size)
 		}
 
+		// The members keep sending for 11 s after a request, and then stop.
 		time.Sleep(subscriptionTime + time.Second)
 		if sent := fake.sentWithin(time.Minute); sent != 0 {
 			t.Errorf("%d messages were sent after the answer", sent)
@@ -147,11 +148,12 @@ func TestSilentMemberDelaysTheViewOnlyBriefly(t *testing.T) {
 			}
 		}
 
+		// All members have published. Their answers take 2 ms, which expect rounds down to 0.
 		time.Sleep(time.Millisecond)
 		expect(0, "a", "b", "c")
 
 		fake.network.DropIf(func(_, to string) bool { return to == "b" }) // like a node that hangs
-		time.Sleep(time.Minute)
+		time.Sleep(time.Minute)                                           // b stops sending 11 s after the last request that it got, and its status goes stale
 		expect(maxWait, "a", "c")
 
 		row := newMember(cluster.Member{Name: "b"}, viewer.current()["b"])

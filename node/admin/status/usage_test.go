@@ -11,7 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// While a collector is open, each member sends its status every second.
+// While a page is open, each member sends its status every second. So a status has room for only a few of 3000 busy
+// routes and backends, and must not leave out the ones that matter.
 func TestUsageInLargeClusterIsSmallAndHasFailingAndSlowRoutes(t *testing.T) {
 	t.Parallel()
 	busy := &sample{backends: map[string]routeUsage{}}
@@ -29,12 +30,15 @@ func TestUsageInLargeClusterIsSmallAndHasFailingAndSlowRoutes(t *testing.T) {
 		}
 	}
 
-	// These have hardly any requests, but an operator must see them.
+	// These have hardly any requests, but an operator must see them. 5 errors are the least for a route to count as
+	// failing, and 2 s are a hundred times the mean of the others.
 	failing := routeUsage{label: "/quiet", recent: Responses{Requests: 5, ClientErrors: 5}}
 	slow := routeUsage{label: "slow", recent: Responses{Requests: 1, Micros: 2_000_000}}
 	busy.routes = append(busy.routes, failing, slow)
 	busy.backends["slow"] = slow
 
+	// With 5 members, a status has up to 700 routes and 200 backends. With 100, it has a twentieth of that: 45 entries
+	// of about 50 bytes.
 	const members = 100
 	got := busy.share(members)
 
@@ -133,6 +137,7 @@ func TestUsageOfAllMembersIsAdded(t *testing.T) {
 
 	got := newReports(statuses, "self").addTo(own, "/a")
 
+	// The sums of own and reported.
 	want := routeUsage{requests: 10, errors: 3, fromCache: 5, recent: Responses{Requests: 40, Micros: 300_000}}
 	if got != want {
 		t.Errorf("got %+v, want %+v", got, want)

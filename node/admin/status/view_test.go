@@ -11,7 +11,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// If two configurations are equally common, the older one wins.
+// The majority is the configuration that most members run. If two are equally common, the older one wins.
 func TestMajorityHash(t *testing.T) {
 	t.Parallel()
 

@@ -10,6 +10,8 @@ import (
 	"time"
 )
 
+// Watch polls every 500 ms, and reports a change once the files have stayed the same for a second (stableTime). So 900
+// ms are too short for a report, and 2 s are enough.
 func TestWatchReportsEachCompleteChangeOnce(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
