@@ -166,6 +166,7 @@ func TestTokensOfRemovedKeyAreRejected(t *testing.T) {
 
 		// A refresh that brings the same keys keeps the token in the cache.
 		time.Sleep(keys.JWKSRefresh)
+		synctest.Wait()
 		credentials := auth.Credentials{Authorization: []byte("Bearer " + token)}
 		if !(auth.Policy{Verifier: verifier}).IsKnown(credentials) {
 			t.Error("fetching the same keys dropped a verified token")
