@@ -231,9 +231,9 @@ func TestSourceLinesHideSecrets(t *testing.T) {
 		})
 	}
 
-	// Each document has a mistake, and the secret "planted" on the same line. Masked are "keys" and
-	// secrets, which have the type secret.String, and whatever might be one: a URL with a password, and the value of an
-	// x- key, an unknown key or a duplicate key.
+	// Each document has a mistake, and the secret "planted" on the same line. Masked are the values of "keys" and
+	// "secrets", which have the type secret.String, and whatever might be one: a URL with a password, and the value of
+	// an x- key, an unknown key or a duplicate key.
 	f("{keys: planted, server: 5}")
 	f("{keys: [planted, \"planted\"], server: 5}")
 	f("routes: [{secrets: {X-A: planted}, stream: maybe}]")
