@@ -287,7 +287,8 @@ routes:
 	}
 
 	_, _ = io.WriteString(conn, "\x81\x82\x00\x00\x00\x00hi") // a masked text frame
-	frame := make([]byte, 4)                                  // the upstream echoes it: two bytes of header, no mask, and the text
+	// The upstream echoes it: two bytes of header, no mask, and the text.
+	frame := make([]byte, 4)
 	if _, err := io.ReadFull(reader, frame); err != nil || string(frame) != "\x81\x02hi" {
 		t.Errorf("got %q, %v, want the message back", frame, err)
 	}

@@ -153,7 +153,8 @@ func TestSilentMemberDelaysTheViewOnlyBriefly(t *testing.T) {
 		expect(0, "a", "b", "c")
 
 		fake.network.DropIf(func(_, to string) bool { return to == "b" }) // like a node that hangs
-		time.Sleep(time.Minute)                                           // b stops sending 11 s after the last request that it got, and its status goes stale
+		// b stops sending 11 s after the last request that it got, and its status goes stale.
+		time.Sleep(time.Minute)
 		expect(maxWait, "a", "c")
 
 		row := newMember(cluster.Member{Name: "b"}, viewer.current()["b"])
