@@ -27,7 +27,8 @@ routes:
   - {path: "/open/*", upstream: "${UPSTREAM}"}
 `
 
-// The credentials of a request decide whether it reaches the upstream, and as which user.
+// The credentials of a request decide whether it reaches the upstream, and as which user. Alice's token has no scope
+// and no tenant. "the-key" belongs to billing, with the scope orders:read and the tenant acme.
 func TestCredentials(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, credentialRoutes)
@@ -107,6 +108,7 @@ func TestCredentials(t *testing.T) {
 	passes("/open/1", anonymous, "Authorization", "Bearer x.y.z")
 }
 
+// /orders/* requires the scope orders:read.
 func TestMissingScopeIsExplainedAndLoggedWithTheUser(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, credentialRoutes)
@@ -233,7 +235,8 @@ func TestIdentityHeaderTricks(t *testing.T) {
 	node.Get("/users/1", "Authorization", bearer, "Connection", "Authorization").CheckProblem(t, 401, "token-missing")
 }
 
-// Only a token that needs the missing keys gets a 503. Others are invalid whatever the keys are.
+// Only a token that needs the missing keys gets a 503. Others are invalid whatever the keys are. Nothing listens at the
+// jwks_url.
 func TestStartsWhileKeysAreUnavailable(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `

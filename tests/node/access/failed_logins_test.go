@@ -46,6 +46,7 @@ func TestLoginServiceSeesNoPasswordsOfLockedOutCaller(t *testing.T) {
 	t.Parallel()
 	node, checked := startLoginService(t)
 
+	// Fifty different wrong passwords arrive at once, at a route that allows five failures.
 	var all sync.WaitGroup
 	for i := range 50 {
 		all.Go(func() { node.Get("/login", "Authorization", wrongPassword+strconv.Itoa(i)) })
@@ -79,6 +80,7 @@ func TestLockoutLeavesCookiesAlone(t *testing.T) {
 func TestFailedLoginsCountAfterOtherFailures(t *testing.T) {
 	t.Parallel()
 	node, _ := startLoginService(t)
+	// /other has only the built-in limit of 20 failures a second. That refills, so it is used up before each attempt.
 	useUpGeneralLimit := func() {
 		for status := 0; status != 429; {
 			status = node.Get("/other", "Authorization", wrongPassword).Status
@@ -239,6 +241,7 @@ func TestAttemptsWithoutAStatusCount(t *testing.T) {
 			upstream: hang,
 			attempt: func(t *testing.T, node *harness.Node) {
 				const head = "POST /login HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
+				// The first chunk is above 8 KiB, so forwarding has begun when the body breaks.
 				nodetest.Dial(t, node, head+nodetest.Chunk(9000)+"broken\r\n")
 			},
 			wantFailures: 1,
@@ -391,7 +394,8 @@ routes:
 	f("the body of a GET request", "GET /login HTTP/1.1\r\nHost: a\r\nContent-Length: 14\r\n\r\npassword=wrong")
 }
 
-// Django on uWSGI sends its 401 without a Content-Length.
+// Django on uWSGI sends its 401 without a Content-Length. Such a response is streamed, and ends after its status is
+// known. It must not count at both times, so all ten attempts of the limit get their 401.
 func TestStreamedRejectionCountsOnce(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, `

@@ -46,6 +46,7 @@ api_keys:
 	removes(own, "X-API-Key", "a,\t"+own+";")
 	removes(own, "X-API-Key", "Bearer "+own)
 	removes(own, "X-API-Key", foreign+", "+own)
+	// The gateway checks only four words of a value, and takes a longer one for a key.
 	removes(own, "X-API-Key", strings.Repeat("a,", 20)+own)
 	removes(own, "X-API-Key", foreign, "X-API-Key", own)
 	removes(own, "X-API-Key", foreign, "X_API_Key", own)

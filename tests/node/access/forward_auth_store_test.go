@@ -48,7 +48,7 @@ routes: [{path: "/*", respond: {}}, {path: ` + path + `, respond: {}}]
 		t.Errorf("50 URLs had %d misses, want at least %d for the evicted answers", got, 50-capacity)
 	}
 
-	// The answers from before a reload leave all the room to the new ones.
+	// The answers from before a reload leave all the room to the new ones. Otherwise, 30 would not fit.
 	nodetest.Reload(t, gateway, configWith("/new"))
 	if got := missesOfSecondPass(30); got != 0 {
 		t.Errorf("30 URLs had %d misses, want none", got)

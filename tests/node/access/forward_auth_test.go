@@ -43,6 +43,7 @@ func checkSession(w http.ResponseWriter, r *http.Request) {
 	w.WriteHeader(http.StatusAccepted)
 }
 
+// The service is checkSession. The gateway copies its upstream_headers to the request, and the upstream echoes them.
 func TestForwardAuthFollowsTheLoginService(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `
@@ -258,6 +259,7 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 	f("a closed connection", func(w http.ResponseWriter, _ *http.Request) { hijack(w, "") })
 	f("garbage", func(w http.ResponseWriter, _ *http.Request) { hijack(w, "\x00\x01garbage\r\n\r\n") })
 	f("an internal error", respondWith(http.StatusInternalServerError))
+	// The gateway reads at most 1 MiB of a rejection.
 	f("a body of 100 MB", func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusForbidden)
 		part := make([]byte, 1<<20)

@@ -89,7 +89,8 @@ func TestRollingRestartWhileIdentityProviderIsDown(t *testing.T) {
 	}
 }
 
-// A node that cannot get the keys of one issuer serves the others. It is ready after 30 s, see TestReadyWithoutKeys.
+// A node that cannot get the keys of one issuer serves the others. It waits for them for 30 s before it is ready, see
+// TestReadyWithoutKeys, so here it is still starting.
 func TestIdentityProviderIsDownForAllNodes(t *testing.T) {
 	t.Parallel()
 	provider := startIdentityProvider(t)

@@ -11,7 +11,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// startWithKeys runs a node with this api_key_auth section, and with the API keys of ann, bob and supa.
+// startWithKeys runs a node with this api_key_auth section, and with the API keys of ann, bob and supa. /keys accepts
+// only API keys, /any also JWTs, and /optional also visitors. The other routes are public: /cached has a cache,
+// /limited allows one request for each pair of k and X-Client, /login allows one failed login, and /here and /away
+// redirect.
 func startWithKeys(t *testing.T, apiKeyAuth string) (*harness.Node, *harness.Upstream) {
 	t.Helper()
 	return nodetest.Start(t, apiKeyAuth+`
@@ -174,7 +177,8 @@ func TestForwardedAPIKeysReachTheUpstreamAndTheCacheKey(t *testing.T) {
 	}
 }
 
-// API keys count as credentials even on routes without authentication, and in a header with an arbitrary name.
+// API keys count as credentials even on routes without authentication, and in a header with an arbitrary name. The
+// route /cached has a cache, and /login allows one failed login.
 func TestAPIKeysAreCredentials(t *testing.T) {
 	t.Parallel()
 	f := func(name, query string, headers ...string) {

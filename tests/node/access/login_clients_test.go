@@ -38,7 +38,8 @@ routes:
 	return node, upstream, release
 }
 
-// WebDAV clients send each request without a password first. Those 401s are no failed logins.
+// WebDAV clients send each request without a password first. Those 401s are no failed logins. So five of them pass a
+// limit of two failures.
 func TestWebDAVClientsWaitForTheChallenge(t *testing.T) {
 	t.Parallel()
 	node, _, _ := startBasicSite(t, `{key_by: ip, rate: 2, per: hour, cost_from: "status:401,403", block_s: 900}`)
@@ -59,7 +60,8 @@ func TestWebDAVClientsWaitForTheChallenge(t *testing.T) {
 	}
 }
 
-// Each request in flight holds a permit, because it may still fail. Further requests wait instead of getting a 429.
+// Any request in flight may still fail, but requests with the same password are one attempt. So 30 of them at once get
+// no 429 from a limit of 10 failures.
 func TestParallelRequestsWithTheRightPasswordPassWithoutRedis(t *testing.T) {
 	t.Parallel()
 	node, upstream, release := startBasicSite(t,
@@ -74,12 +76,13 @@ func TestParallelRequestsWithTheRightPasswordPassWithoutRedis(t *testing.T) {
 		})
 	}
 
-	testutil.Eventually(t, "all permits are taken", func() bool { return upstream.Count() >= 10 })
+	testutil.Eventually(t, "ten requests are open", func() bool { return upstream.Count() >= 10 })
 	release()
 	all.Wait()
 }
 
-// Each request in flight holds a permit, because it may still fail. A user's long polls must not starve their page.
+// Any request in flight may still fail, but requests with the same password are one attempt. So a user's five long
+// polls do not use up a limit of five failures, and their page loads.
 func TestPageLoadsBesideLongPolls(t *testing.T) {
 	t.Parallel()
 	node, upstream, release := startBasicSite(t,
@@ -89,7 +92,7 @@ func TestPageLoadsBesideLongPolls(t *testing.T) {
 	for i := range 5 {
 		polls.Go(func() { node.Get("/slow?since="+strconv.Itoa(i), "Authorization", rightPassword) })
 	}
-	testutil.Eventually(t, "the polls have all permits", func() bool { return upstream.Count() == 5 })
+	testutil.Eventually(t, "all polls are open", func() bool { return upstream.Count() == 5 })
 
 	if got := node.Get("/page", "Authorization", rightPassword).Status; got != 200 {
 		t.Errorf("the page got status %d, want 200", got)
@@ -100,7 +103,8 @@ func TestPageLoadsBesideLongPolls(t *testing.T) {
 }
 
 // A request whose credentials have just been accepted needs no permit. An attacker must not use that to try many
-// passwords at once, by sending them beside a valid Authorization header.
+// passwords at once, by sending them beside a valid Authorization header. The limit allows three failures, so three of
+// the 20 attempts get a permit, and the others wait until the lockout rejects them.
 func TestKnownCredentialsDoNotHideFailedAttempts(t *testing.T) {
 	t.Parallel()
 	f := func(name string, attempt func(t *testing.T, node *harness.Node, password string)) {
@@ -164,6 +168,7 @@ func TestLoginLimitReportsTheRemainingAttempts(t *testing.T) {
 	}
 }
 
+// The limit of one failure would reject the second and the third attempt.
 func TestShadowLoginLimitRejectsNobody(t *testing.T) {
 	t.Parallel()
 	node, _, _ := startBasicSite(t,

@@ -37,7 +37,7 @@ type hangingSite struct {
 }
 
 // startHangingSite stores staleURLs responses for each route, which are stale at once. Then the upstream begins to
-// hang.
+// hang. The node has max_in_flight: 128, so it allows 32 background fetches, and one route 28 of them.
 func startHangingSite(t *testing.T) *hangingSite {
 	t.Helper()
 	node, upstream := nodetest.Start(t, staleRoutes, inFlight)
@@ -100,7 +100,7 @@ func TestBackgroundFetchesAreBoundedAndLeaveRoomForOtherRoutes(t *testing.T) {
 	t.Parallel()
 	site := startHangingSite(t)
 
-	// A route gets seven eighths of the node's fetches.
+	// A route gets seven eighths of the node's 32 fetches, which is 28 for its 40 URLs.
 	site.readAll(t, "/shop/")
 	site.expectFetches(t, fetchesOfRoute)
 	postponed := site.Metrics().Sum("gateway_cache_revalidations_postponed_total")
@@ -134,6 +134,7 @@ func TestBackgroundFetchesCountAsRequestsInFlight(t *testing.T) {
 	site.Get("/shop/0").CheckProblem(t, http.StatusServiceUnavailable, "overloaded")
 }
 
+// The fetches hang for their timeout_ms of ten minutes, so the node stops in time only if it cancels them.
 func TestShutdownDoesNotWaitForBackgroundFetches(t *testing.T) {
 	t.Parallel()
 	site := startHangingSite(t)

@@ -28,7 +28,7 @@ func userToken(t *testing.T, issuer, user, tenant string) string {
 }
 
 // An upstream that lists a credential in Vary means "for this user". It cannot know in which header the gateway has
-// found the user.
+// found the user. The upstream's response is public, and has the Vary of the case.
 func TestCacheVariesByUser(t *testing.T) {
 	t.Parallel()
 	const keyOfAnn, keyOfBob = "key-of-ann-key-of-ann", "key-of-bob-key-of-bob"

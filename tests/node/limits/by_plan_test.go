@@ -15,7 +15,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-// The claim "plan" selects the plan, or else the first rule that matches. The access log shows the result.
+// The claim "plan" selects the plan, or else the first rule that matches. The access log shows the result. A user whom
+// neither selects has the plan default, and an anonymous caller has none.
 func TestSelectionOfThePlan(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `
@@ -95,6 +96,7 @@ routes:
   - {path: /a, respond: {}, auth_required: true, rate_limit: {key_by: user, rate: 1, per: day, by_plan: {pro: 3}}}
 `)
 
+	// Both tokens have the group. Only the one of the issuer api-gateway gets the 3 requests of the plan pro.
 	expectStatuses(t, node, "/a", 4, "3×200 1×429", bearer(t, claims{"groups": "premium"})...)
 	expectStatuses(t, node, "/a", 4, "1×200 3×429", bearer(t, claims{"groups": "premium", "iss": "partner"})...)
 }
@@ -167,7 +169,7 @@ routes:
 
 	// The quota keeps its usage, so switching between the two tokens gains nothing.
 	expectStatuses(t, node, "/quota", 3, "2×200 1×429", before...)
-	expectStatuses(t, node, "/quota", 6, "3×200 3×429", after...)
+	expectStatuses(t, node, "/quota", 6, "3×200 3×429", after...) // 2 of the 5 are used
 	expectStatuses(t, node, "/quota", 1, "1×429", before...)
 
 	// A reload keeps the buckets of each plan.
@@ -192,7 +194,8 @@ routes:
 	expectStatuses(t, node, "/a", 2, "1×200 1×429", bearer(t, claims{"sub": "ann"})...)
 	expectStatuses(t, node, "/a", 5, "4×200 1×429", bearer(t, claims{"sub": "paul", "plan": "pro"})...)
 
-	// The limit of 1 is not the rate for failed logins.
+	// Without by_plan, a limit by address would also be the rate for failed logins. Here, they keep the built-in 20 a
+	// second.
 	expectStatuses(t, node, "/a", 3, "3×401", "Authorization", "Bearer wrong")
 
 	// An operator finds the bucket by the ID in the refusal.
@@ -222,6 +225,7 @@ routes:
 	ann := bearer(t, claims{"sub": "ann", "team": "a"})
 	paul := bearer(t, claims{"sub": "paul", "team": "a", "plan": "pro"})
 
+	// Paul's requests take nothing from ann's quota of 2, and his open request does not take her only permit.
 	expectStatuses(t, node, "/quota", 5, "5×200", paul...)
 	expectStatuses(t, node, "/quota", 3, "2×200 1×429", ann...)
 
@@ -312,7 +316,8 @@ routes:
 	}
 }
 
-// A limit by address is normally checked before the middleware, when the user is not known yet.
+// A limit by address is normally checked before the middleware, when the user is not known yet. This one must wait for
+// the user, to admit the 3 requests of the plan pro.
 func TestMiddlewareSelectsThePlan(t *testing.T) {
 	t.Parallel()
 	login := func(c fiber.Ctx) error {

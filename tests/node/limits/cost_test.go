@@ -14,7 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// The usage is reported at the end of a response. A client that disconnects earlier, or never reads, is still charged.
+// The usage is reported at the end of a response. A client that disconnects earlier, or never reads, is still charged
+// the reported 42, and not the reserved 10.
 func TestDisconnectingDoesNotAvoidTheCost(t *testing.T) {
 	t.Parallel()
 	const request = "GET /a HTTP/1.1\r\nHost: a\r\nX-Team: red\r\n\r\n"
@@ -96,7 +97,7 @@ routes:
 }
 
 // The usage is reported at the end of a response. A client that requests a range without it, or an unsatisfiable range,
-// is still charged.
+// is still charged the reported 42, and not the reserved 10.
 func TestRangesDoNotAvoidTheCost(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, `

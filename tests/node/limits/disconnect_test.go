@@ -14,7 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// Otherwise, the request would count for max_in_flight for five more minutes.
+// The upstream asks for a retry after 300 s. If the gateway waited for that although the client has left, the request
+// would count for max_in_flight for five more minutes.
 func TestDisconnectEndsTheBackoff(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
@@ -47,6 +48,7 @@ routes:
     rate_limit: [{key_by: global, concurrency: 1, wait_ms: 600000}, {key_by: ip, quota: 1000, per: month}]
 `)
 
+	// All sizes are above the 8 KiB that the server reads before a request is queued.
 	for _, size := range []int{10_000, 200_000, 1_000_000} {
 		release := nodetest.HoldRequest(t, node, upstream, "/first")
 		path := fmt.Sprint("/left-", size)
@@ -75,9 +77,11 @@ routes:
 	}
 }
 
+// After a queue, the gateway reads ahead in the body, to see whether the client has left. It must forward the whole
+// body, whether that has fit into the client's quarter of max_buffered_bytes or not.
 func TestQueuedUploadArrivesCompletely(t *testing.T) {
 	t.Parallel()
-	for _, memory := range []int{1 << 20, 256 << 20} { // too little for the body, and enough
+	for _, memory := range []int{1 << 20, 256 << 20} { // too little for the body of 1 MB, and enough
 		node, upstream := nodetest.Start(t, `
 routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, concurrency: 1, wait_ms: 600000}}]
 `, fmt.Sprint("max_buffered_bytes: ", memory))

@@ -13,7 +13,7 @@ func TestRequestsAboveMaxInFlightAreRejectedForFree(t *testing.T) {
 	node, upstream := nodetest.Start(t, `
 routes: [{path: "/slow", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}}]
 `, "max_in_flight: 1")
-	release := nodetest.HoldRequest(t, node, upstream, "/slow")
+	release := nodetest.HoldRequest(t, node, upstream, "/slow") // fills the node, and takes the first token
 
 	for range 3 {
 		resp := node.Get("/slow")
@@ -30,6 +30,7 @@ routes: [{path: "/slow", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day
 	}
 }
 
+// The request that began before the reload fills the new max_in_flight of 1.
 func TestInFlightCountSurvivesReload(t *testing.T) {
 	t.Parallel()
 	const routes = `routes: [{path: "/slow", upstream: "${UPSTREAM}"}]`
@@ -41,6 +42,7 @@ func TestInFlightCountSurvivesReload(t *testing.T) {
 	node.Get("/slow").CheckProblem(t, 503, "overloaded")
 }
 
+// One request holds the only connection. max_per_client is 2, or the next request would get that limit's 429 instead.
 func TestNoFreeUpstreamConnectionReturns503(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, `
@@ -57,7 +59,7 @@ routes: [{path: "/slow", upstream: "${UPSTREAM}", connections: {max: 1, max_per_
 }
 
 // Clients behind a NAT share an address, so operators lift the limits for one client. Each limit and timeout on the way
-// must cope with the word "unlimited".
+// must cope with the word "unlimited". By default, a client would get a quarter of max_in_flight, which is 1 here.
 func TestOneClientGetsAllOfMaxInFlightIfTheRestIsUnlimited(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, `

@@ -29,9 +29,11 @@ routes:
 		wantTries   int
 		wantNoRetry string // the reason in the log
 	}{
+		// The gateway keeps up to 8,192 bytes on any route, so this is the smallest body that needs the setting.
 		{path: "/a", size: 8193, wantTries: 2},
 		{path: "/a", size: 200_000, wantTries: 2},
 		{path: "/a", size: 200_001, wantTries: 1, wantNoRetry: "routes[0].retry.max_body_bytes is 200000"},
+		// This is more than one client's quarter of max_buffered_bytes.
 		{path: "/memory", size: 300_000, wantTries: 1, wantNoRetry: "server.max_buffered_bytes is 1048576"},
 		{path: "/stream", size: 50_000, wantTries: 1, wantNoRetry: "stream_requests: true"},
 	}
@@ -82,6 +84,7 @@ func TestEarlyResponseToAKeptBody(t *testing.T) {
   - {path: /a, upstream: "${UPSTREAM}", max_body_bytes: 30000000, retry: {attempts: 1, max_body_bytes: 30000000}}`)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusPaymentRequired) })
 
+	// The body is larger than the socket buffers, and small enough for retry.max_body_bytes.
 	resp := harness.Request(t, "PUT", node.URL("/a"), strings.Repeat("a", 20_000_000))
 
 	resp.CheckStatus(t, "the upload", http.StatusPaymentRequired)
@@ -119,7 +122,8 @@ routes:
 		})
 	}
 
-	// The primary rejects the request, and the retry goes to the backup.
+	// The primary rejects the request, and the retry goes to the backup. Only the backup's rules set Api-Key, so the
+	// client's value reaches the primary.
 	checkBackup(node.Get("/a?q=1", "Api-Key", "forged"), "key-of-backup 1")
 	receivedByPrimary := testutil.Receive(t, "the primary gets the request", ofPrimary)
 	nodetest.CheckHeaders(t, "the primary", receivedByPrimary, map[string]string{
@@ -177,8 +181,9 @@ routes:
 			team:         "array",
 			requestBytes: 10,
 			response:     `[{"usageMetadata":{"totalTokenCount":5}},{"usageMetadata":{"totalTokenCount":900}}]`,
-			wantCost:     900,
+			wantCost:     900, // providers report running totals, so the largest counts
 		},
+		// A request that the upstream rejects is free.
 		{team: "array", requestBytes: 200_000, status: 400, response: `{}`, wantCost: 0},
 		{team: "bodiless", headers: gzipped, response: `{}`, wantCost: 100},
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// The test's client has the address 127.0.0.1.
 func TestLimitSkipsExceptedAddresses(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `
@@ -41,6 +42,7 @@ routes:
 		f("/quota", claims{"sub": fmt.Sprint("user", invalid), "n": invalid}, "1×200 9×429")
 	}
 
+	// A quota of 20 is enough for all ten requests, and one of 6 for three.
 	f("/quota", claims{"sub": "cem", "n": json.Number("20.0")}, "10×200")
 	f("/quota", claims{"sub": "dan", "n": json.Number("2e1")}, "10×200")
 	f("/quota", claims{"sub": "bob", "n": 6}, "3×200 7×429")
@@ -55,7 +57,7 @@ routes:
 // A claim that is too large is capped. An invalid one leaves the configured number, and is counted in a metric.
 func TestNumberFromIsNeverIgnoredSilently(t *testing.T) {
 	t.Parallel()
-	var paths []string // give the first limit a very long ID
+	var paths []string // give the first limit an ID of over 300 bytes, which must not keep the claim from applying
 	for i := range 12 {
 		paths = append(paths, fmt.Sprintf("/a-path-of-27-characters/%02d", i))
 	}
@@ -67,6 +69,7 @@ routes:
   - {path: /quota, rate_limit: {key_by: user, quota: 10, per: day, number_from: "claim:n"}}
   - {path: /permits, rate_limit: {key_by: user, concurrency: 10, number_from: "claim:n"}}
 `)
+	// These are the largest numbers that a limit can have.
 	const maxRPS, maxQuota, maxConcurrency = 100_000, 100_000_000_000, 10_000
 
 	tests := []struct {

@@ -15,7 +15,9 @@ import (
 )
 
 // A node logs its memory budget, as a warning if that exceeds the memory limit. It lowers the defaults to fit: one
-// request for each 256 KiB of the limit, an eighth for bodies, and an eighth for the cache. Written values stay.
+// request for each 256 KiB of the limit, an eighth for bodies, and an eighth for the cache. Written values stay. The
+// budget is 98 MiB for any node, plus the bodies, the caches that routes use, and 100 KiB for each request. So with 64
+// MiB for bodies and no cache, 512 MiB have room for 3,584 requests.
 func TestMemoryBudgetFollowsTheMemoryLimit(t *testing.T) {
 	t.Parallel()
 	const MiB = 1 << 20
@@ -45,7 +47,7 @@ func TestMemoryBudgetFollowsTheMemoryLimit(t *testing.T) {
 			memoryLimit: 8192 * MiB,
 			route:       cachedRoute,
 			wantLevel:   "info",
-			wantBudget:  budget{inFlight: 10_000, bufferedMiB: 256, cacheMiB: 256},
+			wantBudget:  budget{inFlight: 10_000, bufferedMiB: 256, cacheMiB: 256}, // the defaults without a limit
 		},
 		{
 			name:       "written values stay",
@@ -177,7 +179,8 @@ func TestUnknownMemoryLimitIsLogged(t *testing.T) {
 	nodetest.WaitForLog(t, gateway, `"level":"warn"`, "no cgroup file")
 }
 
-// A limit of 256 KiB allows one request and one more connection.
+// A node allows one request for each 256 KiB of its memory limit, and as many connections in addition. So this one
+// allows one request and two connections. max_connections_per_client is raised, or it would refuse the clients first.
 func TestMemoryLimitBoundsRequestsAndConnections(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
@@ -209,7 +212,8 @@ func TestMemoryLimitBoundsRequestsAndConnections(t *testing.T) {
 	testutil.Receive(t, "an idle connection is closed to make room", closed)
 }
 
-// Nobody has written the number in this explanation, so it says where the number comes from.
+// Nobody has written the number in this explanation, so it says where the number comes from. The limits for one client
+// are raised, or they would refuse the second request first.
 func TestRefusalNamesTheMemoryLimit(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
@@ -223,7 +227,7 @@ func TestRefusalNamesTheMemoryLimit(t *testing.T) {
 	nodetest.WaitForLog(t, gateway, "server.max_in_flight is 1, a default that depends on the memory limit")
 }
 
-// A limit of 1 MiB allows one connection for each address.
+// An address gets a quarter of the memory limit, and a connection counts as 256 KiB. So 1 MiB allows it one connection.
 func TestMemoryLimitLowersConnectionsPerClient(t *testing.T) {
 	t.Parallel()
 	config := nodetest.ConfigFile(`routes: [{path: "/a", respond: {}}]`)

@@ -9,7 +9,7 @@ import (
 )
 
 // A client could not tell two limits with one name apart. So the second one gets a number, unless it has a configured
-// name.
+// name. The limits of the plan count as the first ones. The caller has the plan pro, if the case defines it.
 func TestLimitsInOneHeaderHaveDifferentNames(t *testing.T) {
 	t.Parallel()
 	tests := []struct {

@@ -39,6 +39,7 @@ func expectOwnUsage(t *testing.T, resp harness.Response, wantPlan string, wantQu
 	nodetest.CheckHeaders(t, "the usage", resp.Header, map[string]string{"Cache-Control": "no-store"})
 }
 
+// The route /usage lists the quotas to show; user-quota-day is the name that the quota of a plan gets by default.
 func TestCallersSeeOnlyTheirOwnUsage(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `

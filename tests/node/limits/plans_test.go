@@ -32,7 +32,7 @@ routes:
 	}
 }
 
-// The limits of a user's plan apply to all routes together.
+// The limits of a user's plan apply to all routes together. They count by user, and f sends six requests each time.
 func TestPlans(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `
@@ -183,10 +183,11 @@ routes:
 		{route: "json", parts: []string{`{"usage": {"total_tokens": -42}}`}, want: 10},
 		{route: "json", parts: []string{`{"text": "hi"}`}, want: 10},
 		{route: "json", contentType: "text/plain", parts: []string{`{"usage": {"total_tokens": 42}}`}, want: 10},
+		// An error without a cost is free.
 		{route: "json", status: 500, parts: []string{`{"error": "out of memory"}`}, want: 0},
 
 		{route: "header", costHeader: "42", parts: []string{"{}"}, want: 42},
-		{route: "header", costHeader: "0.9", parts: []string{"{}"}, want: 1},
+		{route: "header", costHeader: "0.9", parts: []string{"{}"}, want: 1}, // rounded up
 		{route: "header", costHeader: "-1", parts: []string{"{}"}, want: 10},
 
 		{route: "bytes", parts: []string{"12", "345"}, want: 5},

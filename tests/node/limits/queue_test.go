@@ -76,7 +76,7 @@ routes:
       - {key_by: "header:X-Caller", rate: 200, per: day, burst: 2, wait_ms: 600000}
 `)
 
-	// Ann uses up her burst, and her third request is queued.
+	// Ann uses up her burst, and her third request is queued: at 200 a day, the next token takes 432 s.
 	node.Get("/day", "X-Caller", "ann")
 	node.Get("/day", "X-Caller", "ann")
 	defer enqueue(t, node).Close()
@@ -97,7 +97,7 @@ routes:
 func TestStopEndsWaits(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, waitingRoutes, "drain_timeout_ms: 300000")
-	node.Get("/day", "X-Caller", "ann")
+	node.Get("/day", "X-Caller", "ann") // takes the only token; the next one comes after 432 s
 	rejected := make(chan harness.Response)
 	go func() { rejected <- node.Get("/day", "X-Caller", "ann") }()
 	testutil.Eventually(t, "a request waits", nodetest.IsWaiting(node, 1))

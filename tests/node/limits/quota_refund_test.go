@@ -174,7 +174,8 @@ func TestQuotaIsRefundedIfUpstreamIsUnreachable(t *testing.T) {
 	for _, url := range []string{"https://" + silent.Addr().String(), "h2c://" + silent.Addr().String(), unresolvable} {
 		node, _ := startMetered(t, `{path: /a, upstream: "`+url+`", timeout_ms: 50}`)
 
-		// The first request runs into the route's timeout, and the second into its own gRPC deadline.
+		// The first request runs into the route's timeout, and the second into its own gRPC deadline: 10m means 10 ms.
+		// The rate counts both.
 		node.Get("/a")
 		harness.Request(t, http.MethodPost, node.URL("/a"), "\x00\x00\x00\x00\x00",
 			"Content-Type", "application/grpc-web", "Grpc-Timeout", "10m")
@@ -192,10 +193,11 @@ func TestInvalidBodyUsesQuotaOnlyIfForwardingHasBegun(t *testing.T) {
 	} {
 		node, _ := startMetered(t, route)
 
+		// The gateway reads the first 8 KiB of a body before it forwards anything, and so finds this error in time.
 		nodetest.Dial(t, node, head+"invalid\r\n")
 		expectCharges(t, node, charges{rate: 1, quota: 0})
 
-		// The upstream has received the beginning, and may have acted on it.
+		// Here, the error follows 128 KiB. The upstream has received the beginning, and may have acted on it.
 		nodetest.Dial(t, node, head+"20000\r\n"+strings.Repeat("a", 0x20000)+"\r\ninvalid\r\n")
 		expectCharges(t, node, charges{rate: 2, quota: 1})
 	}

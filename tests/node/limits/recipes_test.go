@@ -35,7 +35,7 @@ plans: {default: [], pro: []}
 defaults: {rate_limit: {name: calls, key_by: user, quota: 10, per: month, by_plan: {pro: 100000}}}`)
 	token := nodetest.TokenWith(t, map[string]any{"plan": "pro"})
 
-	const calls = 30
+	const calls = 30 // more than the quota of 10, and fewer than the 100 preflights a second that the guide allows
 	for i := range calls {
 		preflight := harness.Request(t, http.MethodOptions, node.URL("/api/a"), "",
 			"Origin", "https://app.example.com", "Access-Control-Request-Method", http.MethodGet)

@@ -114,6 +114,8 @@ routes: [{path: /a, rate_limit: %s, middleware: [next]}]`,
 	}
 }
 
+// The same limit of four failures is both the global one and the route's. If each counted a failure, the third attempt
+// would be rejected.
 func TestSharedLockoutCountsFailureOnce(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, `

@@ -12,7 +12,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// startBudget runs a node with a token budget, and a provider that always sends this response.
+// startBudget runs a node with a token budget, and a provider that always sends this response. The configured cost of a
+// request is 100.
 func startBudget(t *testing.T, contentType, response string) *harness.Node {
 	t.Helper()
 	node, provider := nodetest.Start(t, `routes:

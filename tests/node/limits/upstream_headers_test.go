@@ -8,7 +8,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-// A client needs to know the limit that stops it first. The gateway's own one has 149 requests left.
+// A client needs to know the limit that stops it first. The gateway's own one has 149 requests of its burst left. The
+// upstream's headers stay if they report fewer, or if they come with a 429 and a valid count.
 func TestTighterLimitOfUpstreamIsKept(t *testing.T) {
 	t.Parallel()
 	type headers = map[string]string // "|" separates the lines of a header, and "" is a missing one

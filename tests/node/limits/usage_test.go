@@ -51,6 +51,7 @@ routes:
 	statuses(node, "/ann", 20, bearer(t, claims{"sub": "ann"})...) // the last 8 are rejected anyway
 	statuses(node, "/bob", 2, bearer(t, claims{"sub": "bob"})...)
 
+	// The enforced limit admits 12 requests of ann, and 2 of bob. A shadow limit counts those above its own number.
 	small := shadowResult{Rejected: (12 - 1) + (2 - 1), Callers: []string{"bob", "ann"}}
 	medium := shadowResult{Rejected: 12 - 3, Callers: []string{"ann"}}
 	large := shadowResult{Rejected: 12 - 9, Callers: []string{"ann"}}
@@ -159,6 +160,7 @@ routes:
       - {name: user, key_by: user, quota: 50, per: month}
       - {name: address, key_by: ip, quota: unlimited, per: month}
 `)
+	// The key has the plan pro, so its organization gets two requests. Then an anonymous request follows.
 	expectStatuses(t, node, "/", 3, "2×200 1×429", "X-API-Key", "key")
 	node.Get("/")
 

@@ -23,7 +23,7 @@ import (
 )
 
 // An upstream sends what is cheap on the wire, but expensive to keep. Its clients must get a 502, and the peak of the
-// node's memory may grow by at most half of its limit.
+// node's memory may grow by at most half of its limit. A response may have 1,000 fields, and 256 names in its lists.
 func TestHostileUpstreamGetsLittleMemory(t *testing.T) {
 	t.Parallel()
 
@@ -104,6 +104,7 @@ func TestHostileUpstreamGetsLittleMemory(t *testing.T) {
 }
 
 // Code that compares each name of a list with each other one takes seconds for one response, and no timeout stops it.
+// The node refuses a list of more than 256 names.
 func TestLongListsOfAnUpstreamTakeLittleTime(t *testing.T) {
 	t.Parallel()
 	const (
@@ -128,7 +129,8 @@ func TestLongListsOfAnUpstreamTakeLittleTime(t *testing.T) {
 		{
 			name: "Vary",
 			upstream: sendingText(func() string {
-				// The response is stale at once. The next one has a name more, so the cache compares their lists.
+				// The response is stale at once. The next one has a name more, so a cache that accepted them would
+				// compare their lists.
 				return "HTTP/1.1 200 OK\r\nCache-Control: max-age=1, stale-if-error=600\r\nAge: 1\r\n" +
 					"Vary: " + nameList(names+int(varyResponses.Add(1))) + "\r\nContent-Length: 0\r\n\r\n"
 			}),
@@ -161,7 +163,7 @@ func TestLongListsOfAnUpstreamTakeLittleTime(t *testing.T) {
 }
 
 // These upstreams come close to what the hostile ones do: many PINGs, a header of 200 kB, and 300 cookies. The limits
-// that stop the hostile ones must not stop them.
+// that stop the hostile ones must not stop them: 200,000 PINGs at once, 256 KiB and 1,000 fields.
 func TestHonestUpstreamsAreServed(t *testing.T) {
 	t.Parallel()
 

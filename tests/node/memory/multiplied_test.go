@@ -161,7 +161,7 @@ func TestAuthorizationAnswersAreBoundedForTheNode(t *testing.T) {
 		}
 		node := startLimitedNode(t, h1, routes.String())
 
-		// Larger answers are not cached. Together, they are twice as large as any budget of the node.
+		// An answer is cached only up to 8 KiB. Together, these are twice as large as any budget of the node.
 		const answerBytes = 3900
 		answers := memoryLimit() / 4 / answerBytes
 		newURL := func(i int) request {
@@ -207,7 +207,7 @@ func TestOpenAPIFetchesAreBoundedForTheNode(t *testing.T) {
 	})
 }
 
-// documentedRoutes returns routes that each have a large OpenAPI document.
+// documentedRoutes returns routes that each have a large OpenAPI document, below the limit of 4 MiB.
 func documentedRoutes(t *testing.T, count int) string {
 	upstream := startDocumentServer(t, scaled(3_500_000))
 

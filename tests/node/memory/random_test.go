@@ -43,7 +43,9 @@ func TestAddressWithFullBuffersStaysWithinItsShare(t *testing.T) {
 
 	const eventStreams = 455 // about as many as an address may have
 	for _, protocol := range []protocol{h1TLS, h2TLS} {
-		for _, cookies := range []int{190, 390} { // only the second number counts as buffered bytes
+		// A header may have 400 cookies. For a middleware, each counts as 100 buffered bytes, unless all fit into 20
+		// KiB, as the first number does.
+		for _, cookies := range []int{190, 390} {
 			t.Run(fmt.Sprint(cookies, "-cookies/", protocol.name), func(t *testing.T) {
 				t.Parallel()
 				node := startNode(t, protocol, "")

@@ -195,6 +195,7 @@ func multipartForm(target string, files, lines int, r reply) request {
 
 // budgetRows make the node buffer or parse something, and then do not read the response.
 func budgetRows() []row {
+	// Even twice, as a middleware needs it, such a body fits into the client's share of max_buffered_bytes.
 	size := 900_000
 	if *inContainer {
 		size = 2_000_000
@@ -231,7 +232,8 @@ func budgetRows() []row {
 	}
 }
 
-// responseHeaderRows ask for large response headers, as an upstream sends them if it repeats parts of a request.
+// responseHeaderRows ask for large response headers, as an upstream sends them if it repeats parts of a request. A
+// response header may have 256 KiB and 1,000 fields, and trailers over HTTP/2 64 KiB.
 func responseHeaderRows() []row {
 	huge := request{target: "/plain/", reply: reply{Long: 250_000, Body: 1}}
 
@@ -282,7 +284,8 @@ func responseHeaderRows() []row {
 	}
 }
 
-// connectionRows hold memory without any request.
+// connectionRows hold memory without any request. A client may send 16 KiB in a TLS handshake, and afterwards 32 KiB
+// without application data. A binder takes two bytes.
 func connectionRows() []row {
 	overTLS := func(name string, attack func(*node) error) row {
 		return row{name: name, protocols: []protocol{h1TLS}, attack: attack}
@@ -344,7 +347,8 @@ func sendPings(n *node) error {
 	return nil
 }
 
-// sendForgedAddition presents a valid client certificate, and one more that nobody has issued.
+// sendForgedAddition presents a valid client certificate, and one more that nobody has issued. That one has 5,000 URIs,
+// and a chain may have 100.
 func sendForgedAddition(n *node) error {
 	forged := certificateTemplate("forged")
 	forged.URIs = slices.Repeat([]*url.URL{{}}, 5000)

@@ -26,7 +26,7 @@ func TestForgedTokensTakeLittleMemory(t *testing.T) {
 	// plans for a connection.
 	allowed := clientsOfAddress() * bytesPerConn
 
-	// Each makes a token of 15 kB.
+	// Each makes a token of 15 kB, which just fits into the default max_header_bytes of 16 KiB.
 	deep := strings.Repeat("[", 5600) + strings.Repeat("]", 5600)
 	wide := "[" + strings.Repeat(`{"":0},`, 1600) + "0]"
 

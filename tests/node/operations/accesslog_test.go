@@ -34,6 +34,8 @@ routes:
   - {path: "/dead", upstream: "http://127.0.0.1:1"}
 `
 
+// Of accessRoutes, /users/* allows a user one request, /shadow has a shadow limit of one, and the upstream of /dead is
+// down.
 func TestAccessLogHasTheDocumentedFields(t *testing.T) {
 	t.Parallel()
 	began := time.Now().Truncate(time.Millisecond)
@@ -126,7 +128,7 @@ func TestAccessLogDurationIsInMilliseconds(t *testing.T) {
 	node, _ := nodetest.Start(t, accessRoutes)
 
 	began := time.Now()
-	node.Get("/open/x?delay_ms=30", "X-Request-ID", "slow")
+	node.Get("/open/x?delay_ms=30", "X-Request-ID", "slow") // the upstream waits for 30 ms
 	_, values := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, node, `"request_id":"slow"`))
 	took := float64(time.Since(began).Microseconds()) / 1000
 
@@ -188,11 +190,12 @@ func TestAccessLogEscapesHostileText(t *testing.T) {
 	harness.RequestRaw(t, node.Addr, "GET /open/raw\x80\xe2\x80\xae\xff HTTP/1.1\r\nHost: a\r\n\r\n")
 	checkLine("/open/raw")
 
+	// A client's request ID may have 128 characters.
 	requestID := strings.Repeat("x", 1000) + "\x80\u202e"
 	harness.RequestRaw(t, node.Addr, "GET /open/id HTTP/1.1\r\nHost: a\r\nX-Request-ID: "+requestID+"\r\n\r\n")
 	checkLine("/open/id")
 
-	// A long path is logged in full.
+	// A path of 1,800 bytes is logged in full. The log cuts off a text after 2,048.
 	long := "/open/" + strings.Repeat("long", 450)
 	node.Get(long)
 	checkLine("longlong", `"path":"`+long+`"`)
@@ -313,7 +316,8 @@ func TestDroppedLogLinesAreCounted(t *testing.T) {
 	gateway, stop := nodetest.Run(t, nodetest.ConfigFile("routes: []", "drain_timeout_ms: 1000"), log)
 	conn, responses := nodetest.Dial(t, &harness.Node{Addr: gateway.Addr()}, "")
 
-	// Up to one full queue is being written while the next one fills. So send 16,500 requests: two queues and 116.
+	// The queue holds 8,192 lines. Up to one full queue is being written while the next one fills. So send 16,500
+	// requests: two queues and 116.
 	const queue, batch = 8192, 100
 	for range 2*queue/batch + 2 {
 		_, _ = io.WriteString(conn, strings.Repeat("GET /nowhere HTTP/1.1\r\nHost: a\r\n\r\n", batch))

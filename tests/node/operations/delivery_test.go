@@ -32,6 +32,8 @@ func startSlowNode(t *testing.T, sections string) *slowNode {
 	return node
 }
 
+// The clock advances by 40 s while one request is at the upstream and another waits for its permit. Both must be above
+// the histogram's bucket of 30 s.
 func TestLatencyIncludesTheQueue(t *testing.T) {
 	t.Parallel()
 	node := startSlowNode(t, `
@@ -69,7 +71,8 @@ func TestUndeliveredResponsesAreNoSuccess(t *testing.T) {
 		t.Skip("other systems notice a disconnect only when the response is written")
 	}
 
-	// The client disconnects, and 7 s later the upstream responds.
+	// The client disconnects, and 7 s later the upstream responds. The node checks whether the client is still there
+	// only for a request that has taken 250 ms.
 	leaveBefore := func(status, bodyBytes int) func(*testing.T, *slowNode) {
 		return func(t *testing.T, node *slowNode) {
 			arrived := make(chan struct{})
@@ -229,7 +232,8 @@ routes: [{path: /a, upstream: "${HTTP2_UPSTREAM}", stream_requests: true}]
 	})
 }
 
-// A caller is a user, or else an address. Each of these four leaves while the upstream hangs.
+// A client has given up if it leaves after waiting for 1.5 s. Several times in a row count once for a caller, which is
+// a user, or else an address. So four different callers leave while the upstream hangs.
 func TestClientsThatGiveUpAreCounted(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS != "linux" {
@@ -257,7 +261,7 @@ func TestClientsThatGiveUpAreCounted(t *testing.T) {
 		<-arrived
 	}
 
-	time.Sleep(1500 * time.Millisecond) // the time of an upstream is measured with the real clock
+	time.Sleep(1500 * time.Millisecond) // just long enough
 	for _, client := range clients {
 		_ = client.Close()
 	}

@@ -168,7 +168,7 @@ func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 	spec.checkShared(harness.Request(t, "DELETE", node.URL("/open/1/x"), ""), 405)
 	spec.checkShared(harness.Request(t, "DELETE", node.URL("/health"), ""), 405)
 
-	// Too large a body or header.
+	// The body exceeds the 1,000 bytes of errorRoutes, and the header the 2 KiB of nodetest.ConfigFile.
 	body := strings.Repeat("x", 1001)
 	spec.check(raw("POST /open/1/x HTTP/1.1\r\nHost: a\r\nContent-Length: 1001\r\n\r\n"+body), "POST /open/1/x", 413)
 	value := strings.Repeat("x", 4096)
@@ -268,7 +268,7 @@ func TestBuiltinEndpointsMatchOpenAPI(t *testing.T) {
 		spec.check(node.Get(path), "GET "+path, 200)
 	}
 
-	// The second request to /few exceeds its limit.
+	// The second request to /few exceeds its limit of one a day.
 	resp := node.Get("/few")
 	spec.check(resp, "GET /few", 429)
 	for _, name := range []string{

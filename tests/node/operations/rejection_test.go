@@ -195,6 +195,7 @@ plans: {default: [{quota: 9, per: day}]}`,
 			wantLimitKey:  "127.0.0.1," + hidden + ",127.0.0.1",
 		},
 		{
+			// Without Redis, a node admits 5 % of a quota, which is 2 of 40.
 			name:     "quota without Redis",
 			sections: `redis: {addrs: ["127.0.0.1:1"]}`,
 			route:    `{path: /x, upstream: "${UPSTREAM}", rate_limit: {quota: 40, per: month}}`,
@@ -249,6 +250,7 @@ plans: {default: [{quota: 9, per: day}]}`,
 			wantLimitKey:  "127.0.0.1",
 		},
 		{
+			// Half of max_in_flight may wait. A token takes 216 s, so wait_ms alone would admit both.
 			name:   "too many wait",
 			server: "max_in_flight: 2, max_in_flight_per_client: 2",
 			route: `
@@ -266,6 +268,7 @@ plans: {default: [{quota: 9, per: day}]}`,
 			wantError:   "1 can wait, because server.max_in_flight is 2",
 		},
 		{
+			// A token takes 432 s, which is longer than drain_timeout_ms.
 			name:   "node stops",
 			server: "drain_timeout_ms: 300000",
 			route: `
@@ -308,7 +311,7 @@ func loginCases() []refusalCase {
 		{
 			name:         "failed logins",
 			route:        `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
-			provoke:      sendGets(21),
+			provoke:      sendGets(21), // one more than the built-in limit
 			freezesClock: true,
 
 			wantProblem:   problem.RateLimited,
@@ -548,6 +551,7 @@ func boundCases() []refusalCase {
 			wantError:   "routes[1].max_body_bytes is 3",
 		},
 		{
+			// A middleware needs the body twice, which is more than a client's quarter of max_buffered_bytes.
 			name:    "body for a middleware",
 			server:  "max_buffered_bytes: 1048576",
 			route:   `{path: /x, upstream: "${UPSTREAM}", middleware: [reads], max_body_bytes: unlimited}`,
@@ -557,6 +561,7 @@ func boundCases() []refusalCase {
 			wantError:   "server.max_buffered_bytes is 1048576",
 		},
 		{
+			// nodetest.ConfigFile allows 2 KiB, and this header has 3,500 bytes.
 			name:    "header",
 			route:   `{path: /x, upstream: "${UPSTREAM}"}`,
 			provoke: sendRaw("GET /x HTTP/1.1\r\nHost: a\r\nA: " + strings.Repeat(planted, 500)),
@@ -580,6 +585,7 @@ func boundCases() []refusalCase {
 			wantError:   "routes[1].idle_timeout_ms is 50",
 		},
 		{
+			// The connection and its stream count as two.
 			name:   "streams of a client",
 			server: "max_connections_per_client: 1",
 			route:  `{path: /x, upstream: "${UPSTREAM}"}`,
@@ -591,6 +597,7 @@ func boundCases() []refusalCase {
 			wantError:   "server.max_connections_per_client is 1; " + loadBalancerHint,
 		},
 		{
+			// By default, one client gets a quarter of max.
 			name:    "upstream connections of a client",
 			route:   `{path: /x, upstream: "${UPSTREAM}", connections: {max: 4}}`,
 			provoke: duringAnotherRequest(sendGets(1)),

@@ -42,7 +42,7 @@ routes:
 `
 
 // Each case changes one key of basicKeys while clients send requests. None of them may fail, and the change must take
-// effect.
+// effect. Each case replaces the first old in basicKeys with next.
 func TestEachBasicKeyReloadsUnderLoad(t *testing.T) {
 	t.Parallel()
 	const users, public = "/api/users/1", "/api/public/1"

@@ -48,6 +48,7 @@ func TestChangedFileIsReloaded(t *testing.T) {
 	if got := node.Get("/v1").Status; got != 404 {
 		t.Errorf("/v1 has status %d after it was removed", got)
 	}
+	// The start was the first load.
 	testutil.Eventually(t, "the reload is in the metrics", func() bool {
 		metrics := node.Metrics()
 		return metrics.Sum("gateway_config_info", `loads="2"`) == 1 &&
@@ -55,7 +56,8 @@ func TestChangedFileIsReloaded(t *testing.T) {
 	})
 }
 
-// Another program writes to the same directory all the time.
+// Another program writes to the same directory all the time. A reload waits until the configuration has not changed for
+// a second, and other files must not restart that wait.
 func TestChangedFileIsReloadedInABusyDirectory(t *testing.T) {
 	t.Parallel()
 	node, _ := startAt(t, "/v1")
@@ -65,7 +67,7 @@ func TestChangedFileIsReloadedInABusyDirectory(t *testing.T) {
 	writer.Go(func() {
 		for !stop.Load() {
 			_ = os.WriteFile(filepath.Join(filepath.Dir(node.File), "busy.log"), []byte("line"), 0o600)
-			time.Sleep(10 * time.Millisecond) // shorter than the pause that a reload waits for
+			time.Sleep(10 * time.Millisecond)
 		}
 	})
 	defer writer.Wait()
@@ -135,6 +137,7 @@ func TestInvalidFileChangesNothing(t *testing.T) {
   - {path: /v1, upstream: "http://a", rate_limit: {rps: 0}}`),
 		"routes[0].rate_limit.rps: must be above 0, got 0; for no limit, write off instead of the section (line 5)")
 
+	// This file is valid, but needs a restart.
 	f("redis: {min_nodes: 2}\n"+routeAt("/v1"), "redis.min_nodes: cannot change while the process runs")
 }
 
@@ -251,6 +254,7 @@ func TestLogSettingsAreReloaded(t *testing.T) {
 	}
 }
 
+// One reload removes auth_required, and sets a level that would hide the warning about that.
 func TestReloadThatRaisesTheLogLevelIsStillLogged(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, "routes: [{path: /a, respond: {}, auth_required: true}]")

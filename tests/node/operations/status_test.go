@@ -28,7 +28,8 @@ routes: [{path: /a, respond: {}, auth_required: true}]
 	}
 }
 
-// The other node gets the requests. The two routes have the same label, and their requests must count once.
+// The other node gets the requests. The two routes have the same label, and their requests must count once. The note
+// needs at least five unmatched requests, which are more than half of all: here 6 of 11.
 func TestUnmatchedRequestsGetANote(t *testing.T) {
 	t.Parallel()
 	nodes := harness.StartCluster(t, 2, harness.Config{Sections: `

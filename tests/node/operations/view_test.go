@@ -110,7 +110,7 @@ func TestClusterEndpointShowsLatency(t *testing.T) {
 		Sections: `routes: [{path: /slow, upstream: "${UPSTREAM}"}]`,
 	})
 
-	nodes[1].Get("/slow?delay_ms=50")
+	nodes[1].Get("/slow?delay_ms=50") // the upstream waits for 50 ms
 
 	var state struct {
 		Routes, Backends []struct {

@@ -13,14 +13,15 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// The downloads in these tests are large enough to be spliced by the kernel.
+// The downloads in these tests are streamed, because they are larger than the 64 KiB that the gateway buffers.
 
 const (
 	downloadSize    = 2<<20 + 1
 	downloadRequest = "GET /open/file HTTP/1.1\r\nHost: a\r\n\r\n"
 )
 
-// After a splice, the gateway must be exactly at the end of the body on both connections.
+// After a streamed body, the gateway must be exactly at its end on both connections. So three pipelined downloads
+// arrive intact, over one connection to the upstream.
 func TestDownloadsKeepBothConnections(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
@@ -94,7 +95,7 @@ routes:
 func TestDownloadEndsIfClientDoesNotRead(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, nodetest.StreamRoutes, "write_timeout_ms: 100")
-	const size = 1 << 30
+	const size = 1 << 30 // far more than the sockets can buffer
 	ended := make(chan error, 1)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", fmt.Sprint(size))

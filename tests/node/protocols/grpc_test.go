@@ -205,6 +205,7 @@ func TestGRPCMessagesAreLimited(t *testing.T) {
 		overHTTP1.CheckProblem(t, 413, "body-too-large")
 	})
 
+	// A call over gRPC-Web may also have one message at the limit.
 	const success = "" // its status is in the trailers
 	encode := func(body string) string { return base64.StdEncoding.EncodeToString([]byte(body)) }
 	webCalls := []struct{ contentType, body, wantStatus string }{

@@ -114,7 +114,8 @@ func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	f("HTTP/1.2", "GET /open/x HTTP/1.2\r\nHost: a\r\n\r\n", unknownVersion)
 }
 
-// Chunk extensions are not part of the body, so max_body_bytes does not count them.
+// Chunk extensions are not part of the body, so max_body_bytes does not count them. fasthttp allows 16 KiB of them for
+// a whole body, and both requests have 20,000 bytes.
 func TestChunkExtensionsAreLimited(t *testing.T) {
 	t.Parallel()
 	f := startRejectingNode(t)
@@ -265,7 +266,7 @@ func TestMaxConnectionsPerClient(t *testing.T) {
 	}
 }
 
-// All clients share the address of a proxy.
+// All clients share the address of a proxy. So it can open three connections with a limit of one.
 func TestTrustedProxiesHaveNoConnectionLimit(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, nodetest.StreamRoutes, "max_connections_per_client: 1", "trusted_proxies: [127.0.0.1]")
@@ -360,7 +361,7 @@ routes:
 }
 
 // The memory and CPU time for a header grow with the number of its parts, not with its size. All of these requests fit
-// into max_header_bytes.
+// into max_header_bytes. A header may have 400 cookies, 200 lines, and 32 names in Connection.
 func TestHeaderWithTooManyPartsIsRejected(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}"}]`, "max_header_bytes: 32768")

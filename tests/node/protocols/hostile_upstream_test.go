@@ -24,7 +24,8 @@ func numbered(prefix string, count int) (texts []string) {
 	return texts
 }
 
-// Short fields take far more memory than their size, and long lists of names take quadratic time.
+// Short fields take far more memory than their size, and long lists of names take quadratic time. So a response may
+// have 1,000 fields and 256 such names, within a header of 256 KiB.
 func TestResponseFieldsAreLimited(t *testing.T) {
 	t.Parallel()
 	const (
@@ -109,7 +110,8 @@ func TestResponseFieldsAreLimited(t *testing.T) {
 	}
 }
 
-// The gateway must answer each PING. If the upstream reads nothing, those answers would pile up in its memory.
+// The gateway must answer each PING. If the upstream reads nothing, those answers would pile up in its memory. So it
+// closes the connection when 32 KiB of them wait, or when the PINGs count as a flood.
 func TestUpstreamThatFloodsWithPingsGetsDisconnected(t *testing.T) {
 	t.Parallel()
 	listener := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))

@@ -161,6 +161,7 @@ func TestHTTPPortIsDrained(t *testing.T) {
 	testutil.Receive(t, "the node has stopped", stopped)
 }
 
+// The only connection that the client may have is open on the TLS port, so the plain port rejects the next.
 func TestBothPortsShareTheLimitOfConnections(t *testing.T) {
 	t.Parallel()
 	node, _, plainAddr := startWithHTTPPort(t, "max_connections_per_client: 1")

@@ -186,6 +186,7 @@ func TestInterimResponsesAreNotSentInsideOthers(t *testing.T) {
 			respondWithHints(w, r)
 			return
 		}
+		// This fits into the server's write buffer of 20 KiB.
 		_, _ = io.WriteString(w, strings.Repeat("x", 10_000))
 	})
 	const (
@@ -213,7 +214,7 @@ func TestInterimResponseDuringUpload(t *testing.T) {
 		w.WriteHeader(http.StatusEarlyHints)
 		_, _ = io.Copy(io.Discard, r.Body)
 	})
-	half := strings.Repeat("x", 50_000)
+	half := strings.Repeat("x", 50_000) // more than the 8 KiB that the gateway reads before it forwards a request
 
 	for _, path := range []string{"/http1/x", "/http2/x", "/cached/http1/x"} {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
@@ -227,7 +228,7 @@ func TestInterimResponseDuringUpload(t *testing.T) {
 	}
 }
 
-// An upstream that never stops sending 1xx responses is broken.
+// An upstream that never stops sending 1xx responses is broken. The gateway gives up after 1,000.
 func TestInterimResponsesAreBounded(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, interimRoutes)

@@ -45,8 +45,8 @@ func (b *measuredBody) Read(p []byte) (int, error) {
 	return int(n), nil
 }
 
-// Client, node and upstream share the heap, which is measured after seven eighths of the body. So the test is not
-// parallel.
+// A body of 32 MiB may grow the heap by only 8 MiB, so the node cannot have buffered it. Client, node and upstream
+// share the heap, which is measured after seven eighths of the body. So the test is not parallel.
 func TestLargeBodiesUseConstantMemory(t *testing.T) {
 	node, upstream := nodetest.Start(t, nodetest.BodyLimit(1<<30)+nodetest.StreamRoutes)
 	const unknownLength = -1
@@ -123,7 +123,8 @@ func sendWithoutTimeout(t *testing.T, req *http.Request) io.Reader {
 	return resp.Body
 }
 
-// A declared length of 4 MiB must not reserve 4 MiB. It is not parallel, because it measures the heap.
+// A declared length of 4 MiB, the default max_body_bytes, must not reserve 4 MiB. It is not parallel, because it
+// measures the heap.
 func TestDeclaredLengthReservesNoMemory(t *testing.T) {
 	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) })
@@ -139,6 +140,7 @@ func TestDeclaredLengthReservesNoMemory(t *testing.T) {
 		return node.Metrics().Sum("http_requests_in_flight") == 2*50
 	})
 
+	// That leaves each client about 160 KiB for its connections and buffers.
 	if grown := liveHeapAndStacks() - before; grown > 24<<20 {
 		t.Errorf("the heap grew by %d MiB, want at most 24", grown>>20)
 	}
@@ -163,7 +165,8 @@ func TestRequestIsRejectedBeforeItsBodyIsReceived(t *testing.T) {
 	expectUpstreamCount(t, upstream, 0)
 }
 
-// Without a declared length, the upstream can get the beginning of such a body, but never its end.
+// A body above max_body_bytes gets a 413. Without a declared length, the upstream can get its beginning, but never its
+// end.
 func TestBodyTooLarge(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, nodetest.BodyLimit(20_000)+nodetest.StreamRoutes)
@@ -233,6 +236,7 @@ func TestOnlyRequestsWithSmallBodiesAreRetried(t *testing.T) {
 		request   string
 		wantTries int
 	}{
+		// The first try and three retries. A chunked body needs room for one more byte, to show that it has ended.
 		{"small, with a length", withLength(maxReplayableBody), 1 + 3},
 		{"small, chunked", chunked(maxReplayableBody - 1), 1 + 3},
 		{"large, with a length", withLength(maxReplayableBody + 1), 1},
@@ -459,6 +463,7 @@ func TestUploadContinuesAfterInterimResponse(t *testing.T) {
 				fmt.Fprintf(w, "%d bytes, error %v", received, err)
 			})
 
+			// The body is larger than 8 KiB, so it is forwarded while it arrives.
 			_, r := nodetest.Dial(t, node, postStart+"Content-Length: 400000\r\n\r\n"+strings.Repeat("x", 400_000))
 
 			expectAll(t, expectResponse(t, r, 200).Body, "400000 bytes, error <nil>")
@@ -473,6 +478,7 @@ func TestUpstreamRespondsDuringPauseOfUpload(t *testing.T) {
 		"read_timeout_ms: 600000")
 	upstream.Handle(refuseAtOnce)
 
+	// The client sends more than the 8 KiB that the gateway reads before it forwards a request, and then nothing.
 	_, r := nodetest.Dial(t, node, postStart+"Content-Length: 2000000\r\n\r\n"+strings.Repeat("x", 20_000))
 
 	expectResponse(t, r, 403)
@@ -489,6 +495,7 @@ func TestRejectedUploadDoesNotResetTheConnection(t *testing.T) {
 		declared, sent int
 		wantStatus     int
 	}{
+		// Each client sends more than the 8 KiB that the server reads in advance.
 		{path: "/open/x", declared: 2_000_000, sent: 20_000, wantStatus: 413},
 		{path: "/open/x", declared: 2_000_000, sent: 200_000, wantStatus: 413},
 		{path: "/users/x", declared: 900_000, sent: 200_000, wantStatus: 401},
@@ -576,7 +583,8 @@ func TestResponseTrailersAreForwarded(t *testing.T) {
 	}
 }
 
-// The trailer of a large body comes when the upstream has already received most of it. It never receives the end.
+// A body of more than 8 KiB is forwarded while it arrives, so its trailer comes when the upstream has already received
+// most of it. The upstream never receives the end.
 func TestTrailerOfStreamedBodyIsRejected(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
@@ -650,7 +658,7 @@ func TestSmallPartOfBodyWithLengthIsSentAtOnce(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Length", "200000")
+		w.Header().Set("Content-Length", "200000") // more than the 64 KiB up to which a response is buffered
 		_, _ = io.WriteString(w, "first")
 		_ = http.NewResponseController(w).Flush()
 		<-t.Context().Done() // the rest never comes

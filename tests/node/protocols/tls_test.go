@@ -118,6 +118,7 @@ func TestTLSPortServesBothProtocolsButNoOldTLS(t *testing.T) {
 	})
 }
 
+// The node checks its certificate files during handshakes, at most once a second. That needs no reload.
 func TestRenewedCertificateIsUsedWithoutEndingConnections(t *testing.T) {
 	t.Parallel()
 	node := startTLS(t, nodetest.StreamRoutes)
@@ -242,6 +243,7 @@ routes:
 		{name: "a certificate", client: machine, path: "/machines/1", wantStatus: 200, wantUser: "cert:billing"},
 		{name: "a certificate", client: machine, path: "/all/1", wantStatus: 200, wantUser: "cert:billing"},
 		{name: "a certificate", client: machine, path: "/open/1", wantStatus: 200},
+		// A token wins over a certificate.
 		{name: "both", client: machine, path: "/all/1", headers: token, wantStatus: 200, wantUser: "alice"},
 		{name: "nothing", client: person, path: "/machines/1", wantStatus: 401},
 		{name: "nothing", client: person, path: "/open/1", wantStatus: 200},

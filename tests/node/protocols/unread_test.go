@@ -42,6 +42,7 @@ func TestUnreadMetricsNeedLittleMemory(t *testing.T) {
 			"accept", fmt.Sprint("text/plain;escaping=dots;a=", i),
 			"accept-encoding", fmt.Sprint("coding", i))
 	}
+	// With a copy for each reader, it would be 80 times the size.
 	if used := int(liveHeapAndStacks() - before); used > 20*size {
 		t.Errorf("%d readers of %d bytes use %d bytes, want at most 20 times the size", readers, size, used)
 	}
@@ -55,7 +56,7 @@ func TestUnreadMetricsNeedLittleMemory(t *testing.T) {
 		t.Errorf("another reader got %d bytes, want the %d bytes that the first one has caused", len(body), size)
 	}
 
-	// Eight newer bodies evict the first one, which resets its readers, and no others.
+	// The node keeps eight bodies. So eight newer ones evict the first, which resets its readers, and no others.
 	lastOldReader := client.lastStream
 	for range 8 {
 		clock.Advance(time.Second)
@@ -96,8 +97,8 @@ func TestUnreadBuiltinResponsesCountAsRequestsInProgress(t *testing.T) {
 	testutil.Eventually(t, "a cancelled response no longer counts", func() bool { return node.Get("/a").Status == 200 })
 }
 
-// A client can hold a quarter of max_buffered_bytes, which is enough for two large responses. Instead of a third, it
-// gets a short one.
+// A client can hold a quarter of max_buffered_bytes. That is 256 KiB here, enough for two responses of 100 kB. Instead
+// of a third, it gets a short one.
 func TestUnreadResponsesOfTheGatewayCountAsBufferedBytes(t *testing.T) {
 	t.Parallel()
 	large := strings.Repeat("x", 100_000)
@@ -154,7 +155,8 @@ routes:
 	}
 }
 
-// Each stream can keep 64 KiB of an upstream's response, and the bound on connections does not count streams.
+// The gateway buffers a response of up to 64 KiB, such as these, and the bound on connections does not count streams.
+// So an unread one must still count for max_in_flight_per_client.
 func TestUnreadBufferedResponsesCountAsRequestsInProgress(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}"}]`, "max_in_flight_per_client: 4")

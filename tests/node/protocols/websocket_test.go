@@ -188,6 +188,7 @@ func TestStopClosesWebSocketsAfterTheDrainTimeout(t *testing.T) {
 	}))
 	_, r := openWebSocket(t, node)
 
+	// Neither side closes the WebSocket, so this returns only after drain_timeout_ms.
 	node.Stop()
 
 	if rest, _ := io.ReadAll(r); len(rest) != 0 {
@@ -197,7 +198,7 @@ func TestStopClosesWebSocketsAfterTheDrainTimeout(t *testing.T) {
 }
 
 // A whole office can share one address. Its open WebSockets and event streams must not use up its connections, neither
-// to the gateway nor to the upstream.
+// to the gateway nor to the upstream. Ten of each are more than any of the three limits on connections allows.
 func TestOpenStreamsDoNotCountAsConnections(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, `

@@ -87,6 +87,7 @@ func TestNextUserGetsTheirOwnResponse(t *testing.T) {
 	const chunked = "POST /private HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
 	ordinary := get("/odd", "")
 	ok := response(200, "ok")
+	// It has 30 kB, which is more than the 8 KiB that the server reads in advance.
 	smuggled := strings.Repeat(ordinary, 1000) // a body that would pass for requests if it were left unread
 
 	tests := []pair{

@@ -37,7 +37,7 @@ routes:
 			expectBreakerToOpen()
 
 			nodetest.Reload(t, node, nodetest.ConfigFile(off))
-			for range 10 {
+			for range 10 { // by default, five failures would open a breaker
 				node.Get("/").CheckProblem(t, 502, "upstream-failed")
 			}
 

@@ -14,7 +14,8 @@ import (
 
 // The tests in this file use several features in one route.
 
-// The defaults apply to every kind of response: forwarded, redirected, fixed and errors. A route can override them.
+// The defaults apply to every kind of response: forwarded, redirected, fixed and errors. A route can override them. The
+// upstream sets the cookie id=1. Its body and that of /text are above the 1 KiB that compression needs.
 func TestDefaultsWithRedirectsCookiesAndErrorPages(t *testing.T) {
 	t.Parallel()
 	checkExample(t, `
@@ -187,7 +188,7 @@ routes:
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		calls.Add(1)
 		w.Header().Set("Cache-Control", "public, max-age=600")
-		fmt.Fprint(w, r.RequestURI, numberedLines(2000))
+		fmt.Fprint(w, r.RequestURI, numberedLines(2000)) // above the 1 KiB that compression needs
 	})
 
 	for _, coding := range []string{"gzip", "zstd", "identity"} {

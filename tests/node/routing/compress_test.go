@@ -85,6 +85,8 @@ func TestResponsesAreCompressedAsTheClientAsks(t *testing.T) {
 
 	http2Client := nodetest.HTTP2Client(t, nil)
 	for _, path := range paths {
+		// Both sizes are above the 1 KiB that compression needs. The first is buffered. The second is above 64 KiB, and
+		// so streamed.
 		for _, size := range []int{2000, 300_000} {
 			url := node.URL(fmt.Sprint(path, "?size=", size))
 			for _, coding := range []string{"gzip", "zstd", "identity"} { // the last ones are hits in the cache
@@ -131,7 +133,7 @@ func TestCompressedResponsesCanBeRevalidated(t *testing.T) {
 		case r.Header.Get("If-None-Match") == tag:
 			w.WriteHeader(http.StatusNotModified)
 		default:
-			_, _ = io.WriteString(w, numberedLines(2000))
+			_, _ = io.WriteString(w, numberedLines(2000)) // above the 1 KiB that compression needs
 		}
 	})
 

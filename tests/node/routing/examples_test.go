@@ -325,7 +325,8 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// The keys that most configurations use work together. The API key is "anon-key".
+// The keys that most configurations use work together. The API key is "anon-key". The host is a.example, and a request
+// with only a path goes to the TLS port.
 func TestExampleWithEverydayKeys(t *testing.T) {
 	t.Parallel()
 	checkExample(t, `

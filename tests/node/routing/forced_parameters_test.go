@@ -39,7 +39,7 @@ routes:
 	f(ann, "/tenant?tenant=1&tenant_ids=2&a[tenant_id]=3",
 		"/tenant?tenant_id=acme&tenant=1&tenant_ids=2&a[tenant_id]=3")
 
-	// In PHP, each of these would replace or delete the whole array.
+	// In PHP, each of these would replace or delete the whole array. The last one exceeds PHP's 64 levels of nesting.
 	for _, name := range []string{"filter", "filter%00x", "filter[]", "filter" + strings.Repeat("[x]", 65)} {
 		f(ann, "/filter?filter[status]=1&"+name+"=evil", "/filter?filter[by]=ann&filter[status]=1")
 	}
@@ -56,6 +56,7 @@ routes:
 }
 
 // PHP and Express ignore all parameters after the first 1,000, so they could miss one that a route forces or matches.
+// So such a route allows 900. Other routes, such as /plain, allow any number.
 func TestNumberOfParametersIsBoundedWhereTheyMatter(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `

@@ -15,7 +15,7 @@ const openRoute = `routes: [{path: "/*", upstream: "${UPSTREAM}"}]`
 // headerValues has the values of some headers. Repeated headers are joined with "|", and "" is a missing one.
 type headerValues = map[string]string
 
-// checkReceived is like checkHeaders for the request that the upstream has echoed in resp.
+// checkReceived is like [nodetest.CheckHeaders] for the request that the upstream has echoed in resp.
 func checkReceived(t *testing.T, resp harness.Response, want headerValues) {
 	t.Helper()
 	nodetest.CheckHeaders(t, "the upstream", nodetest.Received(t, resp).Headers, want)

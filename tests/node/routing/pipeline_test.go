@@ -32,7 +32,8 @@ func TestRequestIsForwardedWithItsIDAndTrace(t *testing.T) {
 	}
 }
 
-// Each rejection is a problem document with its own code, and does not reach the upstream.
+// Each rejection is a problem document with its own code, and does not reach the upstream. Of the routes, /open/*
+// allows GET and POST, /users/* needs a token, and the upstream of /dead is down.
 func TestProblemResponses(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, nodetest.BasicRoutes)
@@ -117,6 +118,7 @@ func TestConnectionsWithoutRequestAreNotLogged(t *testing.T) {
 	}
 }
 
+// nodetest.ConfigFile forwards the claims sub and tenant as X-User-ID and X-Tenant. Alice's token has no tenant.
 func TestIdentityHeadersCannotBeForged(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, nodetest.BasicRoutes)
@@ -184,6 +186,7 @@ routes:
 		node.Get("/users/1", "X-Forwarded-For", address).CheckStatus(t, "no token, above the burst", 429)
 	}
 
+	// Those requests would have emptied both the address's burst of 10 and the global one of 5.
 	resp := node.Get("/users/1", "X-Forwarded-For", address, "Authorization", "Bearer "+harness.Token(t, "alice"))
 	resp.CheckStatus(t, "a user behind the same address", 200)
 }
@@ -246,7 +249,7 @@ func TestCORSAllowsOnlyTheListedOrigin(t *testing.T) {
 	}
 	nodetest.CheckHeaders(t, "a preflight", preflight(own), headerValues{
 		"Access-Control-Allow-Origin": own,
-		"Access-Control-Max-Age":      "600",
+		"Access-Control-Max-Age":      "600", // the default
 	})
 	nodetest.CheckHeaders(t, "a preflight of another origin", preflight(foreign), headerValues{
 		"Access-Control-Allow-Origin":      "",
@@ -360,8 +363,8 @@ func TestFlashCookieIsIgnored(t *testing.T) {
 	}
 }
 
-// An upstream cannot set the headers that the gateway sets itself. It can set them where the gateway
-// does not.
+// An upstream cannot set the headers that the gateway sets itself. It can set them where the gateway does not. Of the
+// routes, /users/* has a rate limit, and /open/* has none.
 func TestUpstreamCannotSetGatewayHeaders(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, nodetest.BasicRoutes)

@@ -122,6 +122,7 @@ cors: {allow_origins: ["https://*.example.com", "http://*.localhost:3000"], allo
 	}
 }
 
+// An origin can have any scheme. It must match exactly: only http and https have a default port.
 func TestOriginsOfAppsAndExtensions(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `

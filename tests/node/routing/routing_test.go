@@ -164,6 +164,7 @@ func TestDenyAppliesToTheClientBehindATrustedProxy(t *testing.T) {
 }
 
 // A route's CORS policy replaces the global one. A preflight gets that of the route for the method that it asks for.
+// The default of max_age_s is 600.
 func TestCORSPerRoute(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, `
@@ -215,7 +216,8 @@ routes:
 	}
 }
 
-// A request that declares its length is rejected before it is charged. A chunked one is charged first.
+// A request that declares its length is rejected before it is charged. A chunked one is charged first. The burst has
+// two tokens, and the bodies have 11 and 10 bytes.
 func TestBodyLimitOfARoute(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `

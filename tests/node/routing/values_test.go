@@ -184,7 +184,7 @@ routes:
 `), "A="+harness.StartUpstream(t).URL, "B="+harness.StartUpstream(t).URL)
 
 	used := map[string]bool{}
-	for i := range 40 {
+	for i := range 40 { // enough keys for both upstreams to get some
 		key := fmt.Sprint("key", i)
 		byQuery := nodetest.Received(t, node.Get("/query?room="+key)).Host
 		byClaim := nodetest.Received(t, node.Get("/claim", "Authorization", annOfTeam(t, key))).Host

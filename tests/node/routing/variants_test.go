@@ -175,6 +175,7 @@ routes:
 `}.YAML(), "SECRET="+planted, "OTHER="+planted+"-other", "QUERY=?key="+planted)
 	node.Token = adminToken
 
+	// A rejection puts the variant into the log and the refusals, and its limit into Redis.
 	testutil.Eventually(t, "the limit rejects a request, and is in Redis", func() bool {
 		isRejected := node.Get("/a?key=k-"+planted, "X-Origin-Verify", planted).Status == 429
 		return isRejected && len(redis.Client.Keys(t.Context(), "*ip/day*").Val()) > 0

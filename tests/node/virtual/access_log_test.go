@@ -18,7 +18,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-// Only waiting takes time in a bubble, so the parts must add up to duration_ms exactly.
+// Only waiting takes time in a bubble, so the parts must add up to duration_ms exactly. The upstream usually takes 7
+// ms. A request that is queued behind another one waits for as long.
 func TestAccessLogAccountsForTheTime(t *testing.T) {
 	t.Parallel()
 	upstream := func(w http.ResponseWriter, r *http.Request) {

@@ -135,9 +135,11 @@ func (c *crowd) expectStatus(path string, want int) {
 }
 
 // When the database of a service is locked, its requests wait for timeout_ms, which is two minutes. They can fill the
-// node long before a breaker has seen a failure.
+// node long before a breaker has seen a failure. The first service that hangs may take seven eighths of a budget, and
+// each further one a smaller part of the rest. So the more services hang, the less is left for /healthy, but never
+// nothing.
 func TestHangingServicesLeaveRoomForAHealthyRoute(t *testing.T) {
-	// The two budgets are the defaults with 512 MiB.
+	// The two budgets are the defaults in a container with 512 MiB: 1,843 requests, and 60 MB of bodies.
 	const config = `
 server: {max_in_flight: 1843, max_buffered_bytes: 60397977, trusted_proxies: [127.0.0.1]}
 log: {access: "off"}
@@ -151,7 +153,7 @@ routes:
 `
 	type pile struct {
 		path     string
-		requests int // more than the node has room for
+		requests int // more than the node still has room for
 	}
 	tests := []struct {
 		name          string
@@ -229,7 +231,8 @@ routes:
   - {path: "/blog/*", upstream: "http://192.0.2.2"}
 `
 
-// The bulkhead keeps room free only if the node has another upstream that could need it.
+// The bulkhead keeps room free only if the node has another upstream that could need it. The shop then gets 56 of the
+// 64 requests, and otherwise all.
 func TestBulkheadCostsHonestStreamsAtMostAnEighth(t *testing.T) {
 	const shop = `
 server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
@@ -291,7 +294,7 @@ func TestWebSocketsCountForTheirUpstream(t *testing.T) {
 			openSocket(client, http.StatusSwitchingProtocols)
 		}
 
-		// The shop has no room for one more, but the blog is served.
+		// The shop has used its 56 of the node's 64 requests. It has no room for one more, but the blog is served.
 		openSocket(upstreamShare, http.StatusServiceUnavailable)
 		clients.expectStatus("/blog/post", http.StatusOK)
 	})
@@ -363,7 +366,8 @@ routes:
 	}
 }
 
-// Such a response stays counted until it is sent, after its request has finished. It must not stay counted for ever.
+// A buffered response of more than 8 KiB stays counted until it is sent, after its request has finished. It must not
+// stay counted for ever: after 100 of them, the shop still gets its whole share.
 func TestLargeBufferedResponsesLeaveTheBulkhead(t *testing.T) {
 	inBubble(t, serveOrHang, func(b *bubble) {
 		b.middleware = middleware.Handlers{"large": func(c fiber.Ctx) error { return c.Send(make([]byte, 12000)) }}
@@ -383,7 +387,8 @@ routes:
 	})
 }
 
-// While the shop is alone, its requests are not limited, but they must be counted.
+// While the shop is alone, its requests are not limited, but they must be counted. After the reload has added the blog,
+// the shop's share is 56, of which the earlier requests still hold 50.
 func TestBulkheadKeepsItsCountInAReload(t *testing.T) {
 	inBubble(t, serveOrHang, func(b *bubble) {
 		clients := b.startCrowd(`
@@ -478,6 +483,7 @@ routes:
 			b.Errorf("with a fresh answer: got status %d, want 200", got)
 		}
 
+		// The other requests still hang, because timeout_ms is a minute.
 		time.Sleep(20 * time.Second) // longer than ttl_s
 		if got := clients.get("/admin/page", ann...); got != http.StatusServiceUnavailable {
 			b.Errorf("with a stale answer: got status %d, want 503", got)
@@ -485,6 +491,7 @@ routes:
 	})
 }
 
+// Once a call for an answer has failed, stale_if_error_s applies, even if the bulkhead refuses the next call.
 func TestStaleAnswerIsUsedWhileAFailedAuthServiceHasNoRoom(t *testing.T) {
 	var isHanging atomic.Bool
 	upstreams := func(_ http.ResponseWriter, r *http.Request) {
@@ -504,7 +511,7 @@ routes:
 
 		// The revalidation of Ann's answer times out, and then others fill the service's share.
 		isHanging.Store(true)
-		time.Sleep(20 * time.Second)
+		time.Sleep(20 * time.Second) // longer than ttl_s
 		clients.get("/shop/cart", ann...)
 		clients.expectAdmitted("/shop/item", tooMany, upstreamShare)
 
@@ -563,7 +570,7 @@ func TestStoredResponsesAreServedWhileTheirUpstreamHasNoRoom(t *testing.T) {
 		for _, path := range []string{fresh, fallback, expired} {
 			clients.expectStatus(path, http.StatusOK)
 		}
-		time.Sleep(2 * time.Second)
+		time.Sleep(2 * time.Second) // longer than max-age=1
 
 		clients.expectAdmitted("/shop/hang", tooMany, upstreamShare) // which all wait for one fetch
 
@@ -615,7 +622,8 @@ func TestBackgroundFetchesCountForTheirUpstream(t *testing.T) {
 	})
 }
 
-// On a route with a cache, a request enters the bulkhead late. There must be no way to wait before that.
+// On a route with a cache, a request enters the bulkhead late. There must be no way to wait before that. Wherever its
+// requests hang, the shop gets only its share.
 func TestRouteWithACacheCannotWaitOutsideItsBulkhead(t *testing.T) {
 	tests := []struct {
 		name    string // where the requests wait

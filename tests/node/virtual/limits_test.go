@@ -39,7 +39,7 @@ routes:
 }
 
 // The upstream gets no request whose client has given up just before it could start, because the client may send it
-// again.
+// again. The server looks for disconnects only every 250 ms, so this needs a check at the end of the queue.
 func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
@@ -126,13 +126,14 @@ func TestLockoutAppliesOnAllNodes(t *testing.T) {
 
 		// An operator ends the lockout on one node.
 		cluster[0].refund("login", "127.0.0.1", 1000)
-		time.Sleep(time.Second) // until the other nodes read the lockout again
+		time.Sleep(time.Second) // the other nodes read a lockout from Redis once a second
 		cluster.expect(logins{count: 3, password: "right", wantStatus: 200})
 		cluster.expect(logins{count: 1, password: "wrong", wantStatus: 401})
 	})
 }
 
-// The cost of a login is only known after its response, so an attacker sends all attempts at once.
+// The cost of a login is only known after its response, so an attacker sends all attempts at once. Each node lets only
+// its share of the five run at a time. That keeps the total within twice the limit.
 func TestParallelFailedLoginsCauseLockout(t *testing.T) {
 	t.Parallel()
 	inBubble(t, checkPassword, func(b *bubble) {
@@ -181,7 +182,8 @@ func TestLoginCostsOneScriptAndALockoutNone(t *testing.T) {
 			b.Errorf("50 logins have cost %d scripts, want one each", got)
 		}
 
-		// Five failures cause the lockout, and the next three attempts show it to each node.
+		// Five failures cause the lockout, and the next three attempts show it to each node. A node then trusts that
+		// for a second, and the rejections take no virtual time.
 		cluster.expect(logins{count: 5, password: "wrong", wantStatus: 401})
 		cluster.expect(logins{count: 3, password: "wrong", wantStatus: 429})
 

@@ -25,7 +25,8 @@ const (
 )
 
 // Three nodes with the configuration in the guide get three times the 200 requests a second that their upstream can
-// serve. The upstream must stay busy with useful work, and only the heavy callers may lose requests.
+// serve. The upstream must stay busy with useful work, and only the heavy callers may lose requests. The guide allows
+// one caller 12 of the 16 requests for /api, so light callers are safe only if there is one heavy caller.
 func TestOverloadGuide(t *testing.T) {
 	guide := testutil.Must(os.ReadFile("../../../docs/guides/overload.md"))
 	recipe := string(regexp.MustCompile("(?s)(routes:.*?)```").FindSubmatch(guide)[1])

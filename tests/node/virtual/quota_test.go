@@ -48,6 +48,7 @@ routes:
 					node.get(path)
 				}
 
+				// The log has the error of the last attempt, and yet each request is charged.
 				node.expectLog(`"status":502`, "connect_failed")
 				node.expectUsed("calls", everybody, len(test.paths))
 			})
@@ -105,6 +106,7 @@ routes:
     rate_limit: {name: calls, key_by: global, quota: 100, per: day}
     cache: {ttl_s: 1}
 `)
+		// The first response is stored. The upstream then stops, and the response becomes stale.
 		node.get("/a")
 		b.must(b.upstream.Close())
 		time.Sleep(time.Minute)
@@ -140,6 +142,7 @@ routes:
 					node.get("/a", "X-Team", "ann")
 				}
 
+				// The node rejects without Redis for a second, and these requests take no virtual time.
 				before := redis.Scripts()
 				for range 30 {
 					node.get("/a", "X-Team", "ann")
@@ -174,7 +177,8 @@ routes:
       - ` + rate
 				nodes := []*gateway{b.start(config), b.start(config)}
 
-				// Ann sends far more than her quota to each node.
+				// Ann sends far more than her quota to each node. That takes 4.5 s, and a node remembers a used-up
+				// quota for only a second, so each asks Redis several times.
 				for _, node := range nodes {
 					for range 15 {
 						node.get("/a", "X-Team", "ann")
@@ -213,7 +217,7 @@ routes:
 		// Ann uses up her quota and the burst on one node.
 		start := time.Now()
 		informed.get("/a", "X-Team", "ann")
-		time.Sleep(2 * time.Second) // the deny cache has expired
+		time.Sleep(2 * time.Second) // longer than the second for which a node trusts that a quota is used up
 
 		// Both nodes reject her at once.
 		for _, node := range []*gateway{informed, uninformed, informed, uninformed} {
@@ -273,7 +277,8 @@ routes:
 	})
 }
 
-// After the first request, the node decides about such a large quota alone. The strict rate always needs Redis.
+// After the first request, the node decides about a quota of a million or more alone. The strict rate always needs
+// Redis.
 func TestLogSaysThatRedisWasCalledForARateBesideAQuota(t *testing.T) {
 	t.Parallel()
 	inBubble(t, respondOK, func(b *bubble) {
@@ -352,10 +357,10 @@ routes:
 				_, r := node.dial("POST /a HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n")
 				go io.Copy(io.Discard, r)
 
-				// Halfway through it, the clock jumps far enough for January to be final.
+				// Halfway through it, the clock jumps far enough for January to be final, which takes an hour.
 				time.Sleep(streamTime / 2)
 				redis.StepClock(2 * time.Hour)
-				time.Sleep(2 * time.Second)
+				time.Sleep(2 * time.Second) // the node syncs with Redis once a second
 				exported, isFinal := node.billed("2027-01")
 				if !isFinal {
 					b.Error("January is not final")
@@ -433,6 +438,7 @@ routes:
 						b.must(conn.Close())
 					}
 
+					// The drain begins 0.5 s into the stream, and aborts it after the timeout.
 					node.drain(test.drainTimeout)
 
 					node.expectLog(`"path":"/stream"`)

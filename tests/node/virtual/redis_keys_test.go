@@ -182,6 +182,7 @@ defaults: {upstream: "${UPSTREAM}", auth_required: true}
 					"exp":  time.Now().Add(time.Hour).Unix(),
 				})
 
+				// X-Key counts as a credential, and X-Long is longer than the 128 bytes of a key, so both are hashed.
 				for range 3 { // enough for a lease, and for a queue
 					node.dial("GET /a?v=2 HTTP/1.1\r\n" +
 						"Host: a\r\n" +

@@ -14,7 +14,9 @@ import (
 )
 
 // A load balancer sends another user's request on a connection unless the response says Connection: close. Here, a
-// middleware refuses an upload without reading it, after read_timeout_ms has passed.
+// middleware refuses an upload without reading it, after read_timeout_ms has passed. After a short response, the
+// gateway discards the rest of the upload, and keeps the connection. After a stream or a response of more than 8 KiB,
+// that may be impossible, so it announces the close.
 func TestUnreadUploadDoesNotCloseItsConnectionSilently(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -46,7 +48,7 @@ server: {read_timeout_ms: 200}
 routes: [{path: /x, upstream: "${UPSTREAM}", middleware: [late]}]
 `)
 
-				// A second request follows the upload.
+				// The upload is larger than the 8 KiB that the server reads in advance. A second request follows it.
 				conn, r := node.dial(postStart + "Content-Length: 40001\r\n\r\nx")
 				go fmt.Fprint(conn, strings.Repeat("x", 40_000)+getRequest)
 				resp := node.expectResponse(r, 403)
@@ -63,7 +65,8 @@ routes: [{path: /x, upstream: "${UPSTREAM}", middleware: [late]}]
 	}
 }
 
-// The upstream waits until the gateway reads the response, and the gateway until the upstream reads the request.
+// The upstream waits until the gateway reads the response, and the gateway until the upstream reads the request. The
+// upload of 4 MB is larger than all buffers in between. timeout_ms must end that deadlock.
 func TestUploadThatIsSentBackEndsAtTheTimeout(t *testing.T) {
 	t.Parallel()
 	echo := func(w http.ResponseWriter, r *http.Request) {

@@ -58,9 +58,11 @@ func TestRefusedFloodCostsFewScripts(t *testing.T) {
 		refusingLimit  string
 		wantMaxScripts int
 	}{
+		// The flood lasts 100 ms, and a node remembers a used-up rate or quota for a second. So a few scripts do.
 		{`{rate: 1, per: day}`, 10},
 		{`{quota: 1, per: day}`, 10},
-		// The flood lasts 100 ms. Every 15 ms, a request takes two tries for a permit, two charges and two refunds.
+		// A node remembers a full concurrency limit for only 15 ms, so 7 requests get further. Each takes 6 scripts:
+		// two tries for a permit, two charges and two refunds.
 		{`{concurrency: 1}`, 7 * 6},
 	}
 	for _, test := range tests {
@@ -136,7 +138,7 @@ routes:
       - {concurrency: 1, shadow: true}
 `)
 
-		// Three requests overlap.
+		// Three requests overlap. The third comes within the 15 ms for which the node remembers that the limit is full.
 		var responses []*bufio.Reader
 		for range 3 {
 			_, response := node.dial(getRequest)

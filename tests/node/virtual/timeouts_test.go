@@ -27,7 +27,8 @@ import (
 // shortTimeout is the value of the timeouts in these tests' configurations.
 const shortTimeout = 200 * time.Millisecond
 
-// A client must send its whole request within read_timeout_ms, or at a reasonable rate.
+// A client must send its whole request within read_timeout_ms, or at a reasonable rate. A header or a body of up to 8
+// KiB has only the timeout. A larger or a chunked body must keep up 1,024 bytes a second, and the trickle has 100.
 func TestSlowRequestsTimeOut(t *testing.T) {
 	t.Parallel()
 	const (
@@ -205,6 +206,7 @@ func TestIdleStreamsAreClosed(t *testing.T) {
 		if got != "data: once\n\n" || !errors.Is(err, io.ErrUnexpectedEOF) {
 			b.Errorf("the stream has %q and %v, want one event and an unexpected EOF", got, err)
 		}
+		// The event has 12 bytes.
 		node.expectLog("incomplete message from the upstream", `"bytes_out":12`)
 
 		// A WebSocket lives while it is used, and is closed afterwards.
@@ -221,7 +223,7 @@ func TestIdleStreamsAreClosed(t *testing.T) {
 }
 
 // After a queue, the gateway reads the body before it forwards the request. As for every upload, that time does not
-// count toward timeout_ms.
+// count toward timeout_ms. A route with a middleware has a second timer for it, which must not expire either.
 func TestSlowUploadAfterAQueueHasNoTimeout(t *testing.T) {
 	t.Parallel()
 	inBubble(t, discardBody, func(b *bubble) {
@@ -318,7 +320,7 @@ routes: [{path: /x, upstream: "${UPSTREAM}"}]
 `)
 		balancer := node.dialAsLoadBalancer()
 
-		for range 10_000 {
+		for range 10_000 { // far more than the 2,000 resets that a client may cause at once
 			stream := balancer.queueRequest(attacker)
 			_ = balancer.framer.WriteRSTStream(stream, http2.ErrCodeCancel)
 		}
@@ -396,6 +398,7 @@ func (l *loadBalancer) expectStatus(client, want string) {
 	}
 }
 
+// The shutdown aborts open responses of every kind. The log line of each must name drain_timeout_ms as the cause.
 func TestAccessLogNamesTheShutdownThatEndsAResponse(t *testing.T) {
 	t.Parallel()
 	// The query has the headers of the response. With Send, one byte of the body follows. The response never ends.

@@ -143,7 +143,7 @@ func TestTokensWithoutUsageAreEstimated(t *testing.T) {
 // the usage that was reported so far, if that is more.
 func TestTokensOfAnIncompleteResponseAreEstimated(t *testing.T) {
 	t.Parallel()
-	threeEventsWith700Tokens := streamOf(messageStart, messageDelta)
+	threeEventsWith700Tokens := streamOf(messageStart, messageDelta) // messageStart has two events
 	expectCosts(t, []prompt{
 		{name: "timeout", bytes: 2000, provider: hang, wantCost: 2000 / 4},
 		{
@@ -285,7 +285,8 @@ routes:
 	})
 }
 
-// The provider has the prompt, so a client that leaves before the response pays an estimate.
+// The provider has the prompt, so a client that leaves before the response pays an estimate. Content-Encoding must not
+// change that.
 func TestCancelledPromptIsBilledByItsSize(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
@@ -312,7 +313,7 @@ routes:
 	})
 }
 
-// The gateway cannot read the usage in a WebSocket.
+// The gateway cannot read the usage in a WebSocket. So all that the client sends counts as its prompt.
 func TestWebSocketIsBilledByWhatItsClientHasSent(t *testing.T) {
 	t.Parallel()
 	const upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n"
