@@ -19,7 +19,7 @@ func TestOnlyStatus429HasADefaultRetryAfter(t *testing.T) {
 		retryAfter string
 		want       time.Duration
 	}{
-		{name: "429 without the header", status: 429, want: 3 * time.Second},
+		{name: "429 without the header", status: 429, want: 3 * time.Second}, // defaultLimitedTime
 		{name: "429 that asks for no delay", status: 429, retryAfter: "0", want: 0},
 		{name: "503 without the header", status: 503, want: 0},
 	}

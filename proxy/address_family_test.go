@@ -21,8 +21,8 @@ const (
 	loopback6 = "[::1]:80"
 )
 
-// newDualStackRoute returns a route to a name with these IPv4 and IPv6 addresses. It starts with the IPv4 addresses.
-// It must be called in a synctest bubble.
+// newDualStackRoute returns a route to a name with these IPv4 and IPv6 addresses. It starts with the IPv4 addresses,
+// and closes a connection that is idle for 1.5 s. It must be called in a synctest bubble.
 func newDualStackRoute(network *fakeNetwork, ips []string, changes ...configChange) (*Proxy, *Forwarder) {
 	proxy := newProxy(pool.Options{Dial: network.dial, Resolve: newFakeDNS(ips...).resolve})
 	config := configFor("http://localhost", changes...)
@@ -74,7 +74,7 @@ func TestFamilyThatAcceptsConnectionsIsUsed(t *testing.T) {
 }
 
 // A route leaves IPv4 only if none of its IPv4 addresses works, and an IPv6 address does.
-func TestFamilyDoesNotChangeWithoutNeed(t *testing.T) {
+func TestFamilyChangesOnlyIfJustTheOtherOneWorks(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
 		name         string
@@ -105,7 +105,7 @@ func TestFamilyDoesNotChangeWithoutNeed(t *testing.T) {
 
 				for range 4 {
 					_, _ = tryGet(t, route, "/")
-					time.Sleep(time.Second) // so that the family is checked again
+					time.Sleep(time.Second) // the family is checked again after familyCheckInterval, which is 0.5 s
 				}
 
 				checkBackends(t, route, test.wantBackends...)
@@ -114,7 +114,8 @@ func TestFamilyDoesNotChangeWithoutNeed(t *testing.T) {
 	}
 }
 
-// A host that is down does not even refuse connections.
+// A host that is down does not even refuse connections. It must not use up the 0.5 s in which the gateway tests all
+// IPv4 addresses, or the one that works would look dead too, and the route would move to IPv6.
 func TestFamilyDoesNotChangeBecauseOfOneSilentAddress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -154,7 +155,7 @@ func TestHealthChecksFindTheFamily(t *testing.T) {
 		config := route.config
 		config.HealthCheck = &pool.HealthCheckConfig{Path: "/", IntervalMS: 1000, TimeoutMS: 300}
 		activate(proxy, addRoute(proxy, config))
-		time.Sleep(2 * time.Second)
+		time.Sleep(2 * time.Second) // the first check is refused at 127.0.0.1, and later ones go to ::1
 		synctest.Wait()
 
 		if result := mustGet(t, route, "/"); result.Upstream != loopback6 || result.Tries != 1 {

@@ -103,6 +103,7 @@ func TestOperatorCanOverrideABreaker(t *testing.T) {
 	route := newRoute(proxy, upstream.url)
 
 	// "open" rejects the requests to a working backend, and tells clients when the override ends.
+	// The clock is real, so a part of the minute may have passed by then.
 	testutil.Must(proxy.Override(upstream.addr, "open", time.Minute))
 	_, err := tryGet(t, route, "/")
 	if open, ok := errors.AsType[*OpenError](err); !ok || open.RetryAfter < 50*time.Second {
@@ -146,15 +147,15 @@ func TestFailureRatioOpensTheBreakerWithoutFailuresInARow(t *testing.T) {
 	proxy := newTestProxy(t, pool.Options{})
 	route := newRoute(proxy, upstream.url, func(c *UpstreamConfig) { c.Breaker.FailureRatio = 0.4 })
 
-	for range 9 { // the ninth request is the fifth failure, and the ratio needs at least five
+	for range 9 { // 5 of 9 fail, which is above 0.4; the ratio also needs as many as breaker.failures, which is 5
 		mustGet(t, route, "/")
 	}
 
 	checkBreaker(t, proxy, "open")
 }
 
-// A reload with other TLS settings creates a new upstream. If the reload fails, the old upstream stays in use, so both
-// must have the same breaker.
+// A reload creates its routes before it is known to succeed, here with other TLS settings. If it fails, the old route
+// stays in use. So the old and the new route must have the same breaker, and creating one must not reset it.
 func TestFailedReloadKeepsBreakers(t *testing.T) {
 	t.Parallel()
 	registry := prometheus.NewRegistry()
@@ -211,7 +212,7 @@ func TestUpstreamThatShedsLoadIsNotDead(t *testing.T) {
 		defer closeAndWait(proxy)
 		route := newRoute(proxy, upstream.url, withTimeoutMS(120_000))
 		sendRequestsThatAreShed := func() {
-			for range 20 {
+			for range 20 { // five that count would open the breaker
 				_, _ = tryGet(t, route, "/")
 				time.Sleep(time.Millisecond)
 			}
@@ -222,7 +223,8 @@ func TestUpstreamThatShedsLoadIsNotDead(t *testing.T) {
 		defer inProgress.Wait()
 		inProgress.Go(func() { mustGet(t, route, "/work/1m") })
 
-		// The last success is only as long ago as that request took.
+		// The last success is only as long ago as that request took. Any success excuses failures for 5 s, so it is the
+		// second round that needs the longer trust.
 		for _, duration := range []time.Duration{10 * time.Millisecond, 5 * time.Second} {
 			mustGet(t, route, "/work/"+duration.String())
 			time.Sleep(duration)

@@ -16,7 +16,7 @@ import (
 // is not parallel, because it measures the heap.
 func TestWaitingRequestsHaveNoBuffers(t *testing.T) {
 	const requests = 50
-	const bufferSize = 16 << 10
+	const bufferSize = 16 << 10 // the read buffer of a connection in package transport
 	listener := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
 	defer listener.Close()
 	route := newTestRoute(t, "http://"+listener.Addr().String())

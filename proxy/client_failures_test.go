@@ -88,7 +88,8 @@ func TestSlowUploadsDoNotOpenBreaker(t *testing.T) {
 	checkBreaker(t, proxy, "closed")
 }
 
-// A retry that begins just before the deadline proves nothing about the backend.
+// A retry that begins just before the deadline proves nothing about the backend. A timeout counts only if its attempt
+// had at least a tenth of timeout_ms (minTimeFraction), which is 105 ms here.
 func TestTimeoutOfLateRetryDoesNotCount(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -127,6 +128,7 @@ func TestTimeLimitOfTheClientDoesNotOpenBreaker(t *testing.T) {
 		defer closeAndWait(proxy)
 		route := newRoute(proxy, upstream.url, withTimeoutMS(2000), withBreakerFailures(2))
 
+		// 900 ms is less than the upstream needs, but more than the tenth of timeout_ms below which no timeout counts.
 		for range 5 {
 			ctx, cancel := context.WithTimeout(t.Context(), 900*time.Millisecond)
 			if _, err := route.Forward(ctx, newExchange(t, get("/"))); !errors.Is(err, ErrTimeout) {
@@ -208,7 +210,8 @@ func TestOneClientCannotOpenBreaker(t *testing.T) {
 					time.Sleep(100 * time.Millisecond)
 				}
 
-				// The breaker does open when the upstream fails for everybody.
+				// The breaker does open when the upstream fails for everybody. These ten requests take 2 s each, and
+				// failures count from 5 s after the last success.
 				for range 5 {
 					_ = getFrom(t, route, attackerIPv4, "/report")
 					_ = getFrom(t, route, userIP, "/report")
@@ -246,7 +249,8 @@ func TestOneClientCannotKeepBreakerOpen(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 
-		// The user has sent about 300 requests. The breaker may stay open for 5 s, or 50 of them; the rest is a margin.
+		// The user has sent about 300 requests. Its first one can pass the open breaker as a trial, and close it. The
+		// bound is loose: it would also allow waiting for a probe, which takes 5 s or 50 requests.
 		if succeeded < 200 {
 			t.Errorf("%d requests of the user have succeeded, want at least 200", succeeded)
 		}

@@ -63,7 +63,7 @@ func TestRetryBudgetGaugeShowsTheRetriesThatAreLeft(t *testing.T) {
 			t.Errorf("got %g, want %g", got, want)
 		}
 	}
-	checkGauge(10) // a full budget
+	checkGauge(10) // a full budget, which is pool.MaxRetryBurst
 
 	for range 4 {
 		route.upstreams[0].Retries.TryWithdraw(clock.Now())

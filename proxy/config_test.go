@@ -27,7 +27,7 @@ func TestValidUpstreamConfigsAreAccepted(t *testing.T) {
 	f("an IPv6 address", withURL("http://[::1]:80"))
 	f("one host with different ports", withUpstreams(
 		WeightedURL{URL: "http://a"},
-		WeightedURL{URL: "https://a", Weight: new(1000)},
+		WeightedURL{URL: "https://a", Weight: new(1000)}, // the highest weight
 		WeightedURL{URL: "http://a:81/v1", Weight: new(5)},
 	))
 	f("a backup before its primary", withUpstreams(
@@ -114,7 +114,7 @@ func TestStripPrefixWithoutASlashIsRejected(t *testing.T) {
 func TestInvalidTimeoutsAndRetriesAreRejected(t *testing.T) {
 	t.Parallel()
 	checkRejected(t, withTimeoutMS(0), "timeout_ms: must be between 1 and 3600000, or unlimited, got 0")
-	checkRejected(t, func(c *UpstreamConfig) { c.IdleTimeoutMS = 0 }, "idle_timeout_ms: ")
+	checkRejected(t, func(c *UpstreamConfig) { c.IdleTimeoutMS = 0 }, "idle_timeout_ms: ") // at least 1
 
 	checkRejected(t, withRetries(-1), "retry.attempts: must be between 0 and 10, got -1")
 	checkRejected(t, func(c *UpstreamConfig) { c.Retry.BackoffMS = -1 }, "retry.backoff_ms: ")
@@ -172,10 +172,10 @@ func TestInvalidRequestHeaderRulesAreRejected(t *testing.T) {
 
 func TestBreakerSettingsOutOfRangeAreRejected(t *testing.T) {
 	t.Parallel()
-	checkRejected(t, func(c *UpstreamConfig) { c.Breaker.Failures = 0 }, "breaker.failures: ")
-	checkRejected(t, func(c *UpstreamConfig) { c.Breaker.FailureRatio = 2 }, "breaker.failure_ratio: ")
-	checkRejected(t, func(c *UpstreamConfig) { c.Breaker.WindowMS = 1 }, "breaker.window_ms: ")
-	checkRejected(t, func(c *UpstreamConfig) { c.Breaker.OpenMS = 0 }, "breaker.open_ms: ")
+	checkRejected(t, func(c *UpstreamConfig) { c.Breaker.Failures = 0 }, "breaker.failures: ")          // at least 1
+	checkRejected(t, func(c *UpstreamConfig) { c.Breaker.FailureRatio = 2 }, "breaker.failure_ratio: ") // at most 1
+	checkRejected(t, func(c *UpstreamConfig) { c.Breaker.WindowMS = 1 }, "breaker.window_ms: ")         // at least 100
+	checkRejected(t, func(c *UpstreamConfig) { c.Breaker.OpenMS = 0 }, "breaker.open_ms: ")             // at least 1
 }
 
 func TestUpstreamConfigReportsAllProblems(t *testing.T) {

@@ -29,7 +29,7 @@ func (c lateConn) Read(p []byte) (int, error) {
 // The server is busy for 40 s: over HTTP/1.1 before it accepts a connection, and over HTTP/2 before its SETTINGS.
 func TestConnectTimeoutDecidesWhetherABusyServerIsReached(t *testing.T) {
 	t.Parallel()
-	const busy = 40 * time.Second
+	const busy = 40 * time.Second // also more than the 30 s for which an HTTP/2 connection may otherwise stall
 	tests := []struct {
 		name             string
 		scheme           string

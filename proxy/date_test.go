@@ -82,7 +82,7 @@ func TestDateOfTheUpstreamIsKept(t *testing.T) {
 }
 
 // After a failure, the gateway writes its own error into the response, which has no upstream to take a Date from.
-func TestErrorsHaveTheCurrentDate(t *testing.T) {
+func TestResponseHasADateAfterAFailure(t *testing.T) {
 	t.Parallel()
 	upstream := startUpstream(t, always(hangUp))
 	exchange := newExchange(t, get("/"))

@@ -134,7 +134,7 @@ func TestRequestIDAndTraceOfTheGatewayReplaceThoseOfTheClient(t *testing.T) {
 	if id := headerValue(got, "X-Request-ID"); id != "id-1" {
 		t.Errorf("got the request ID %q, want id-1", id)
 	}
-	const wantParent = "00-ab000000000000000000000000000000-ab00000000000000-01"
+	const wantParent = "00-ab000000000000000000000000000000-ab00000000000000-01" // 01 means sampled
 	if parent := headerValue(got, "traceparent"); parent != wantParent {
 		t.Errorf("got the traceparent %q, want %q", parent, wantParent)
 	}

@@ -167,7 +167,7 @@ func TestUnhealthyBackendsAreUsedIfAllAre(t *testing.T) {
 
 		network.setStatus(backendA, 503)
 		network.setStatus(backendB, 503)
-		passTime(3 * time.Second)
+		passTime(3 * time.Second) // enough for the two failed checks that make a backend unhealthy
 		checkServedBy(t, route, backendA, backendB)
 		if got := sumMetric(registry, "gateway_upstream_panic_picks_total"); got != 4 {
 			t.Errorf("got %v panic picks, want one for each of the 4 requests", got)
@@ -210,7 +210,7 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 		withoutChecks.HealthCheck = nil
 		unchecked := addRoute(proxy, withoutChecks)
 		activate(proxy, unchecked)
-		time.Sleep(5 * time.Second) // until slow start has ended
+		time.Sleep(5 * time.Second) // longer than the slow start of the breaker that the checks had opened
 		checkServedBy(t, unchecked, backendA, backendB)
 		passTime(10 * time.Second)
 		if got := len(network.received(backendA)) - before; got != 2 {

@@ -86,8 +86,9 @@ func fixedRand(value float64) func() float64 {
 // configChange changes the configuration of a route.
 type configChange = func(*UpstreamConfig)
 
-// configFor returns the configuration of a route to url. Apart from the changes, it has the defaults: no retries, and a
-// breaker that opens for 5 s after 5 failures. But its timeouts are testTimeout, and its backoff is 1 ms.
+// configFor returns the configuration of a route to url. Apart from the changes, it has the defaults: balance: p2c, no
+// retries, and a breaker that opens for 5 s after 5 failures. But timeout_ms and the timeouts of connections are
+// testTimeout, which is 30 s, and its backoff is 1 ms.
 func configFor(url string, changes ...configChange) UpstreamConfig {
 	config := DefaultUpstreamConfig()
 	config.URL = url
@@ -108,7 +109,8 @@ func configFor(url string, changes ...configChange) UpstreamConfig {
 	return config
 }
 
-// withRetries sets retry.attempts, which is the number of tries after the first one.
+// withRetries sets retry.attempts, which is the number of tries after the first one. By default, only idempotent
+// methods are retried, after a 502, 503 or 504, or if there is no response.
 func withRetries(n int) configChange {
 	return func(c *UpstreamConfig) { c.Retry.Attempts = n }
 }
@@ -133,7 +135,8 @@ func withStripPrefix(prefix string) configChange {
 	return func(c *UpstreamConfig) { c.StripPrefix = prefix }
 }
 
-// withBreakerFailures sets breaker.failures, which is the number of failures in a row that open the breaker.
+// withBreakerFailures sets breaker.failures, which is the number of failures in a row that open the breaker. Tests set
+// 100 or more to keep it closed.
 func withBreakerFailures(n int) configChange {
 	return func(c *UpstreamConfig) { c.Breaker.Failures = n }
 }
@@ -182,7 +185,7 @@ func newRoute(proxy *Proxy, url string, changes ...configChange) *Forwarder {
 	return addRoute(proxy, configFor(url, changes...))
 }
 
-// newTestRoute is like newRoute, on a proxy of its own that is closed when the test ends.
+// newTestRoute adds a route to url, with the configuration of configFor, to a proxy that is closed when the test ends.
 func newTestRoute(t *testing.T, url string, changes ...configChange) *Forwarder {
 	t.Helper()
 	return newRoute(newTestProxy(t, pool.Options{}), url, changes...)
@@ -193,8 +196,8 @@ func newTestRoute(t *testing.T, url string, changes ...configChange) *Forwarder 
 func activate(proxy *Proxy, routes ...*Forwarder) { proxy.Retain(routes) }
 
 // newHealthCheckedRoute returns an active route to the name "users", whose addresses are backendA and backendB. It uses
-// them by round robin, and their breakers do not open. Health checks run at once, after 0.5 s, and then every second.
-// It must be called in a synctest bubble. registry may be nil.
+// them by round robin, and failed requests do not open their breakers. Health checks of /health?full run at once and
+// then every second, with a timeout of 300 ms. It must be called in a synctest bubble. registry may be nil.
 func newHealthCheckedRoute(network *fakeNetwork, registry prometheus.Registerer) (*Proxy, *Forwarder) {
 	proxy := newProxy(pool.Options{
 		Dial:       network.dial,
@@ -221,7 +224,8 @@ func request(method, path string, headers ...string) string {
 // get returns the text of a GET request.
 func get(path string, headers ...string) string { return request("GET", path, headers...) }
 
-// newExchange parses the text of a request as the server does. For the limits per client, its client is unknown.
+// newExchange parses the text of a request to http://shop.example as the server does. For breakers and the limits per
+// client, its client is unknown.
 func newExchange(t testing.TB, raw string) *Exchange {
 	t.Helper()
 	exchange := &Exchange{
@@ -303,7 +307,8 @@ func checkGetSucceeds(t *testing.T, route *Forwarder, path string) {
 	}
 }
 
-// getAs is like mustGet, for a user whose name is the key for balance: hash.
+// getAs is like mustGet, for a user whose name is the key for balance: hash. All such users have the same, unknown
+// address.
 func getAs(t *testing.T, route *Forwarder, user string) Result {
 	t.Helper()
 	exchange := newExchange(t, get("/"))

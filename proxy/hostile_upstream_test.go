@@ -17,6 +17,7 @@ import (
 )
 
 // Parsed, many short lines would take megabytes. This header never ends, so the gateway must give up while it reads.
+// Its 10,000 lines exceed header.MaxResponseFields, which is 1,000, but their 40 kB are within the limit of 256 KiB.
 func TestHeaderWithTooManyLinesIsNotReadToItsEnd(t *testing.T) {
 	t.Parallel()
 	upstream := startUpstream(t, always("HTTP/1.1 200 OK\r\n"+strings.Repeat("a:\r\n", 10_000)))
@@ -29,7 +30,8 @@ func TestHeaderWithTooManyLinesIsNotReadToItsEnd(t *testing.T) {
 	}
 }
 
-// Trailers need not be announced, and copying them takes quadratic time.
+// Trailers need not be announced, and copying them takes quadratic time. So a response may have at most 256
+// (maxListedNames). A chunked body is streamed unless it arrives whole in the read buffer of 16 KiB.
 func TestTrailersAreLimited(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -74,7 +76,8 @@ func (l *interimLinks) SendInterim(h *fasthttp.ResponseHeader) {
 	*l = append(*l, string(h.Peek("Link")))
 }
 
-// An upstream can send 1,000 such responses to one request, and cleaning each would take quadratic time.
+// The first 103 lists 5,001 names in Connection, and maxListedNames is 256. An upstream can send 1,000 such responses
+// to one request, and cleaning each would take quadratic time.
 func TestInterimResponseWithALongListIsDropped(t *testing.T) {
 	t.Parallel()
 	upstream := startUpstream(t, always(
@@ -108,7 +111,7 @@ func TestHTTP2ConnectionThatAcceptsNoRequestsIsClosed(t *testing.T) {
 	if err := <-done; !errors.Is(err, ErrUpstream) {
 		t.Errorf("got %v, want an upstream error", err)
 	}
-	_ = conn.SetReadDeadline(time.Now().Add(20 * time.Second)) // an unused connection would stay for 30 s
+	_ = conn.SetReadDeadline(time.Now().Add(20 * time.Second)) // the idle timeout would close it only after 30 s
 	if _, err := io.Copy(io.Discard, conn); isTimeout(err) {
 		t.Error("the connection is still open")
 	}

@@ -69,7 +69,7 @@ func TestUnreadBodiesDoNotBlockOthers(t *testing.T) {
 		}
 	}
 
-	// That must not take a connection for each request.
+	// That must not take a connection for each of the 65 unread bodies. 20 is a loose bound.
 	if got := connections.Load(); got > 20 {
 		t.Errorf("the upstream has %d connections for %d requests, want at most 20", got, unread.Load())
 	}
@@ -90,7 +90,8 @@ func TestResetsDoNotDelayOthers(t *testing.T) {
 	})
 	route := newTestRoute(t, url)
 
-	// The attacker leaves more handlers behind than the 250 that Go's server runs for one connection.
+	// The attacker leaves more handlers behind than the 250 that Go's server runs for one connection. After 25 resets
+	// (maxStreamsPerClient), a connection is reserved for the attacker, so the user gets another one.
 	for range 300 {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := forwardInBackground(ctx, route, newExchangeFrom(t, attackerIPv4, get("/slow")))
@@ -116,7 +117,8 @@ func TestBurstOpensOneHTTP2Connection(t *testing.T) {
 	}
 	route := newRoute(newTestProxy(t, pool.Options{Dial: dial}), url)
 
-	// All requests of four clients arrive before the first connection is open.
+	// All requests of four clients arrive before the first connection is open. Each client has 5, which is less than
+	// the 25 streams that it may have on a shared connection.
 	const requests = 20
 	var burst []<-chan error
 	for i := range requests {

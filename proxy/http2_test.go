@@ -35,6 +35,7 @@ func TestHTTP2UpstreamGetsRequestsOfAnySizeOnOneConnection(t *testing.T) {
 		}
 		_, _ = w.Write(body)
 	}
+	// The gateway streams the responses for /large and /unknown, and buffers the others.
 	bodySizes := map[string]int{"/": 0, "/small": 100, "/large": transport.MaxBufferedBody + 1, "/unknown": 100}
 
 	for _, scheme := range []string{"h2c", "h2"} {
@@ -309,7 +310,7 @@ func TestLargeHeadersDoNotEndAnHTTP2Connection(t *testing.T) {
 		t.Errorf("a large request header: got %v, want %v", err, ErrHeaderTooLarge)
 	}
 
-	// A response header of 100 kB arrives complete.
+	// A response header of 100 kB arrives complete. The gateway's limit is 256 KiB.
 	exchange = newExchange(t, get("/large"))
 	forward(t, route, exchange)
 	if got := len(exchange.Response.Header.Peek("X-Large-9")); got != 10_000 {
@@ -321,6 +322,7 @@ func TestLargeHeadersDoNotEndAnHTTP2Connection(t *testing.T) {
 	}
 }
 
+// A response with a known length of up to 64 KiB is buffered, so its trailers take another way than those of a stream.
 func TestSmallHTTP2ResponseKeepsItsTrailers(t *testing.T) {
 	t.Parallel()
 	url, _ := startH2CUpstream(t, func(w http.ResponseWriter, _ *http.Request) {

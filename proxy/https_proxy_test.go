@@ -185,7 +185,7 @@ func TestErrorsOfHTTPSProxyNameTheCauseButNotThePassword(t *testing.T) {
 		{
 			name:       "the proxy sends garbage",
 			httpsProxy: "http://me:4711@proxy:3128",
-			response:   strings.Repeat("4711", 10_000),
+			response:   strings.Repeat("4711", 10_000), // more than the 16 KiB that are read of a response
 			wantErr:    "CONNECT failed: the response is not valid HTTP",
 		},
 		{
@@ -215,6 +215,7 @@ func TestErrorsOfHTTPSProxyNameTheCauseButNotThePassword(t *testing.T) {
 					Proxy:   &httpproxy.Config{HTTPSProxy: test.httpsProxy},
 				})
 				defer closeAndWait(proxy)
+				// The timeout for connecting, which is 30 s, expires before this one.
 				route := newRoute(proxy, "https://example.com", useHTTPSProxy, withTimeoutMS(60_000))
 
 				_, err := tryGet(t, route, "/")

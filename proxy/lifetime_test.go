@@ -42,7 +42,8 @@ type pod struct {
 	open     atomic.Int32 // connections
 }
 
-// withService runs a test in virtual time, with HTTP/1.1 and with HTTP/2.
+// withService runs a test in virtual time, with HTTP/1.1 and with HTTP/2. The route has the defaults: a connection gets
+// requests for up to a minute, or up to a second once one has failed on it, and is closed if it is idle for 1.5 s.
 func withService(t *testing.T, test func(*service)) {
 	t.Helper()
 	for _, scheme := range []string{"http", "h2c"} {
@@ -50,7 +51,7 @@ func withService(t *testing.T, test func(*service)) {
 	}
 }
 
-// runService runs a test in virtual time, with a route to a service that has no pod yet.
+// runService is like withService, for one scheme. At first, the service has no pod.
 func runService(t *testing.T, scheme string, test func(*service)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -197,6 +198,7 @@ func TestBrokenPodIsLeft(t *testing.T) {
 		s.switchToNewPod(healthyPod)
 		time.Sleep(time.Second)
 
+		// 150 s of requests. Their pauses are too short for the idle timeout to close a connection to the old pod.
 		if failed := s.sendRequests(1500, 100*time.Millisecond); failed > 0 {
 			s.Errorf("%d requests have failed after the pod has left", failed)
 		}
@@ -213,7 +215,8 @@ func TestOverloadedPodGetsFewHandshakes(t *testing.T) {
 	}{
 		// The test takes one second, which is how long a connection lives after a failure.
 		{name: "without retries", maxHandshakes: 2},
-		// A failed retry does end its connection. The retry budget allows about 30 retries, and half of them are shed.
+		// A failed retry does end its connection. The retry budget allows about 30 retries (10, and a fifth of the 100
+		// requests), and half of them are shed.
 		{name: "with retries", retries: 3, maxHandshakes: 20},
 	}
 	for _, test := range tests {
@@ -271,6 +274,7 @@ func TestPodThatFailsAfterTheResponseHeaderIsLeft(t *testing.T) {
 
 				s.switchToNewPod(healthyPod)
 
+				// A pause of 1 s ends the lifetime of a failed connection, but is less than the idle timeout of 1.5 s.
 				if failed := s.sendRequests(3, time.Second); failed > 0 {
 					s.Errorf("%d requests have failed after the pod has left", failed)
 				}
@@ -288,7 +292,9 @@ func TestPodThatFailsAfterTheResponseHeaderIsLeft(t *testing.T) {
 }
 
 // A pod hangs and is replaced, but the gateway still has a connection to it. Whatever ends the first request that hangs
-// there, later requests must get a new connection.
+// there, later requests must get a new connection. Such a failure shortens the lifetime of the connection to a second,
+// which has long passed, so the next request after it is served. Over HTTP/2, a cancellation counts as a failure if the
+// client has waited for a second, or for half of its deadline.
 func TestHangingPodIsLeft(t *testing.T) {
 	t.Parallel()
 	const never = time.Hour
@@ -382,7 +388,8 @@ func TestCanceledRequestsKeepTheHTTP2Connection(t *testing.T) {
 			runService(t, "h2c", func(s *service) {
 				s.switchToNewPod(handler)
 
-				// One client after the other sends a request, and cancels it after 300 ms.
+				// One client after the other sends a request, and cancels it after 300 ms. From minAbandonedWait, which
+				// is 1 s, that would count as a failure, and shorten the lifetime of the connection to a second.
 				for client := range 20 {
 					ctx, cancel := context.WithCancel(s.Context())
 					time.AfterFunc(300*time.Millisecond, cancel)
@@ -421,7 +428,7 @@ func TestRequestsMoveWithinAMinute(t *testing.T) {
 		reader.Go(func() { _ = stream.Response.BodyWriteTo(&received) })
 		failed := s.sendRequests(1, 0)
 
-		// Two minutes of requests follow the switch.
+		// Two minutes of requests follow the switch. Their pauses are shorter than the idle timeout of 1.5 s.
 		s.switchToNewPod(healthyPod)
 		failed += s.sendRequests(60, time.Second)
 		afterAMinute := old.requests.Load()
@@ -449,7 +456,8 @@ func TestConnectionsDoNotEndTogether(t *testing.T) {
 	runService(t, "http", func(s *service) {
 		s.switchToNewPod(func(http.ResponseWriter, *http.Request) { time.Sleep(time.Second) })
 
-		// 100 clients begin together, and each keeps a connection busy for 70 s.
+		// 100 clients begin together, and each keeps a connection busy for 70 s, which is more than one lifetime and
+		// less than two.
 		const conns = 100
 		var clients sync.WaitGroup
 		for client := range conns {

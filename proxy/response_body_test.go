@@ -20,7 +20,7 @@ import (
 )
 
 // To meter its cost, a response can be read to its end after the client has left. Some responses never end, so the
-// gateway must give up.
+// gateway must give up. It does so once it has read for as long as idle_timeout_ms, even if the upstream is never idle.
 func TestReadToEndIsLimited(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

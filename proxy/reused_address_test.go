@@ -111,6 +111,7 @@ func TestOldAddressServesOnlyItsOwnService(t *testing.T) {
 				}
 
 				// Another service gets the address, and no failed request gives a hint. The next lookup must notice.
+				// If it hangs, the reverse lookup follows after overdueLookup, which is 1 s.
 				names.runContainer("billing")
 				time.Sleep(dns.RefreshInterval + 2*time.Second)
 				if !hasUnresolvedName() {
@@ -148,7 +149,7 @@ func checkServedFor(t *testing.T, route *Forwarder, duration time.Duration, want
 }
 
 // Kubernetes answers "no such host" for a headless Service without a ready pod. A single answer may be a mistake, so it
-// takes two.
+// takes two. There is one lookup in each dns.RefreshInterval.
 func TestBackupTakesOverWhenTheNameIsGone(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

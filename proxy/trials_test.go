@@ -27,8 +27,9 @@ type soleBackend struct {
 	route  *Forwarder
 }
 
-// withSoleBackend runs a parallel test with a soleBackend. Five failures open its breaker for 5 s. Even then, a request
-// that is not expected to fail can pass as a trial, see [pool.Backend.AdmitTrial].
+// withSoleBackend runs a parallel test with a soleBackend. Five failures open its breaker for 5 s, unless it has served
+// another request in the last 5 s. Even then, a request can pass the open breaker as a trial, unless its client has
+// just failed with the same URL. See [pool.Backend.AdmitTrial].
 func withSoleBackend(t *testing.T, test func(*soleBackend), change ...func(*UpstreamConfig)) {
 	t.Helper()
 	t.Parallel()
@@ -102,7 +103,8 @@ func clientsIn(network byte, count int) (clients []netip.Addr) {
 	return clients
 }
 
-// This is how somebody tries the breaker with curl.
+// This is how somebody tries the breaker with curl. The earlier success does not excuse the failures, because it has
+// the same client and URL.
 func TestOneClientSeesTheBreakerOpenAndClose(t *testing.T) {
 	withSoleBackend(t, func(s *soleBackend) {
 		user := users(1)[0]
@@ -130,7 +132,7 @@ func TestOneClientSeesTheBreakerOpenAndClose(t *testing.T) {
 func TestClientOfABrokenEndpointStillReachesOtherEndpoints(t *testing.T) {
 	withSoleBackend(t, func(s *soleBackend) {
 		office := users(1)[0]
-		for range 10 {
+		for range 10 { // five open the breaker
 			s.send(office, "/broken")
 		}
 		checkBreaker(t, s.proxy, "open")
@@ -162,7 +164,7 @@ func TestOpenBreakerGivesABoundedNumberOfClientsATrial(t *testing.T) {
 	withSoleBackend(t, func(s *soleBackend) {
 		forwarded := s.sendBroken(users(3000))
 
-		want := 8 + 1 // once 8 clients have failed, there is one trial a second
+		want := 8 + 1 // once 8 clients have failed (crowdSize), there is one trial a second, and no time passes here
 		if forwarded != want {
 			t.Errorf("the backend got %d requests, want %d", forwarded, want)
 		}
@@ -173,7 +175,7 @@ func TestOpenBreakerGivesABoundedNumberOfClientsATrial(t *testing.T) {
 func TestPacingOfTrialsEndsWhenTheCrowdHasLeft(t *testing.T) {
 	withSoleBackend(t, func(s *soleBackend) {
 		s.sendBroken(strangers(200))
-		time.Sleep(10 * time.Second) // their failures expire
+		time.Sleep(10 * time.Second) // their failures expire after failureTTL, which is 10 s
 
 		// With pacing, these three would use up the trial of this second.
 		s.sendBroken(strangers(3))
@@ -184,7 +186,8 @@ func TestPacingOfTrialsEndsWhenTheCrowdHasLeft(t *testing.T) {
 	})
 }
 
-// A browser sends several requests at once, but a frozen backend must not hold many.
+// A browser sends several requests at once, but a frozen backend must not hold many. The limit is maxTrials, which is
+// 64.
 func TestConcurrentTrialsAreLimitedPerClientAndInTotal(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -240,7 +243,7 @@ func TestPrimaryStaysInUseWhileItsBackupIsDown(t *testing.T) {
 		testutil.Must(s.proxy.Override(backendB, "open", time.Hour))
 
 		s.send(users(1)[0], "/")
-		s.sendBroken(strangers(100))
+		s.sendBroken(strangers(100)) // with a usable backup, failures would count from the 8th client on (crowdSize)
 
 		checkBreaker(t, s.proxy, "closed") // of the primary
 	}, withBackup)
@@ -264,7 +267,7 @@ func TestBreakerThatIsOffIgnoresPeers(t *testing.T) {
 			}
 		})
 
-		for range 10 {
+		for range 10 { // five open the breaker
 			_, _ = tryGet(t, route, "/")
 		}
 
@@ -273,7 +276,8 @@ func TestBreakerThatIsOffIgnoresPeers(t *testing.T) {
 	})
 }
 
-// Of three backends, one is already dead. When a second one begins to fail, it loses its requests as quickly as ever.
+// A recent success usually excuses failures for 5 s, but not if all other backends serve all their requests. One of the
+// three backends is already dead, and must be left out of that comparison. No time passes here.
 func TestSecondFaultyBackendIsCutOffAtOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -283,7 +287,7 @@ func TestSecondFaultyBackendIsCutOffAtOnce(t *testing.T) {
 		defer closeAndWait(proxy)
 		urls := []string{"http://" + backendA, "http://" + backendB, "http://" + dead}
 		route := addRoute(proxy, configForAll(urls, withBalance(balancer.RoundRobin)))
-		for range 60 {
+		for range 60 { // opens the breaker of the dead one, and gives the others successes
 			_, _ = tryGet(t, route, "/")
 		}
 
@@ -299,7 +303,8 @@ func TestSecondFaultyBackendIsCutOffAtOnce(t *testing.T) {
 	})
 }
 
-// Slow start sends requests elsewhere, but refuses none.
+// A breaker that has just closed admits only 10 % of the requests at first (slow start). That sends requests elsewhere,
+// but refuses none.
 func TestOnlyBackendIsUsedAtOnceAfterARestart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -77,8 +77,8 @@ func TestTagsAreRestored(t *testing.T) {
 	f("If-Range", `"v1+gzip"`, `"v1+gzip"`)
 }
 
-// A body is compressed if it has a compressible type and at least minSize bytes, is no range, and no header depends on
-// its exact bytes.
+// A body is compressed if it has a compressible type and at least minSize bytes (1 KiB), is no range, and no header
+// depends on its exact bytes.
 func TestWhatIsCompressed(t *testing.T) {
 	t.Parallel()
 	compressor := New(prometheus.NewRegistry(), maxStreams*encoderBytes)
@@ -232,6 +232,8 @@ func TestStreamsHaveBoundedMemory(t *testing.T) {
 			if got := metric.Value(compressor.skipped); got != 5*33-maxStreams {
 				t.Errorf("%d streams were counted as skipped, want %d", got, 5*33-maxStreams)
 			}
+			// The limit on streams assumes that an encoder needs encoderBytes, which is 1 MiB. Allow half as much
+			// again.
 			if each := (liveHeap() - before) / maxStreams; each > encoderBytes*3/2 {
 				t.Errorf("each stream needs %d KiB, want at most 1.5 MiB", each>>10)
 			}

@@ -11,6 +11,7 @@ import (
 func TestMessageLimit(t *testing.T) {
 	t.Parallel()
 	const limit = 20
+	// Each message begins with five bytes: a flag that says whether it is compressed, and its size.
 	appendPrefix := func(stream []byte, flags byte, size uint32) []byte {
 		return binary.BigEndian.AppendUint32(append(stream, flags), size)
 	}

@@ -50,7 +50,8 @@ func TestUpstreamWithSlowDNS(t *testing.T) {
 	})
 }
 
-// Each lookup fails after 20 s. Once the first one has failed, a request does not wait that long for the next one.
+// Each lookup fails after 20 s. Once the first one has failed, a request waits for the next one for at most slowLookup,
+// which is 2 s.
 func TestRequestsDoNotWaitForDeadDNSAgain(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -60,7 +61,7 @@ func TestRequestsDoNotWaitForDeadDNSAgain(t *testing.T) {
 		}})
 		defer manager.Close()
 		upstream := manager.Upstream("", Config{Address: Address{Host: "users", Port: 80}})
-		time.Sleep(21 * time.Second)
+		time.Sleep(21 * time.Second) // the first lookup has failed
 
 		start := time.Now()
 		err := upstream.WaitResolved(t.Context())
@@ -88,7 +89,7 @@ func TestHTTPSProxyWithSlowDNS(t *testing.T) {
 		defer manager.Close()
 		upstream := manager.Upstream("", Config{Address: Address{Host: "users", Port: 80}, UseHTTPSProxy: true})
 
-		time.Sleep(time.Hour)
+		time.Sleep(time.Hour) // the first request comes long after the start
 		_, _, err := upstream.dial((*upstream.Backends())[0], upstream.connector, time.Second)
 		if !errors.Is(err, io.EOF) {
 			t.Errorf("got %v, want the first request to reach the proxy", err)

@@ -173,7 +173,8 @@ func TestHealthCheckReadsAStreamedBody(t *testing.T) {
 		t.Error("a body without its last chunk passes the check")
 	}
 
-	// This body is incomplete too, since its chunk announces 1 MiB. But the check stops reading before it can notice.
+	// This body is incomplete too, since its chunk announces 1 MiB. But the check stops reading after maxHealthBody,
+	// which is 64 KiB, before it can notice.
 	large := chunked + "fffff\r\n" + strings.Repeat("a", 100_000)
 	if err, _ := checkRawServer(t, rawCheck{timeoutMS: 60_000, response: large}); err != nil {
 		t.Errorf("got %v, want that only the beginning of a large body is read", err)

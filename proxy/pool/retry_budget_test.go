@@ -10,7 +10,7 @@ func TestRetryBudgetRefills(t *testing.T) {
 	t.Parallel()
 	now := time.Unix(1000, 0)
 	budget := &RetryBudget{origin: now}
-	spendAll := func(want int) {
+	spendAllAndExpect := func(want int) {
 		t.Helper()
 		got := 0
 		for got < 1000 && budget.TryWithdraw(now) {
@@ -20,24 +20,24 @@ func TestRetryBudgetRefills(t *testing.T) {
 			t.Errorf("the budget allows %d retries, want %d", got, want)
 		}
 	}
-	spendAll(10)
+	spendAllAndExpect(10)
 
 	for range 100 {
-		budget.Deposit(0.2)
+		budget.Deposit(0.2) // each request adds a fifth of a retry
 	}
-	spendAll(10) // not 20, because it is full at 10
+	spendAllAndExpect(10) // not 20, because it is full at 10
 
 	for range 24 {
 		budget.Deposit(0.2)
 	}
-	spendAll(4) // of 4.8
+	spendAllAndExpect(4) // of 4.8
 
 	now = now.Add(2500 * time.Millisecond)
-	spendAll(3) // of 0.8 + 2.5
+	spendAllAndExpect(3) // of 0.8 + 2.5
 
 	now = now.Add(5 * 365 * 24 * time.Hour)
-	spendAll(10)
+	spendAllAndExpect(10)
 
 	now = now.Add(-time.Hour) // setting the clock back does not refill it
-	spendAll(0)
+	spendAllAndExpect(0)
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// The most specific pattern wins, whatever the order of the routes. The cases map a path to that pattern.
+// The most specific pattern wins, whatever the order of the routes. The cases map a path to that pattern. A literal
+// comes first, then the pattern with the most text around its *, then :id(digits), :any and /*.
 func TestSegmentPatternsInAnyOrder(t *testing.T) {
 	t.Parallel()
 	patterns := []string{
@@ -47,7 +48,7 @@ func TestSegmentPatternsInAnyOrder(t *testing.T) {
 			"/api/x/store":   "/api/:name/*",
 			"/v/a0":          "/v/*0",
 			"/v/a%200":       "/v/*0",
-			"/v/a%20":        "/*",
+			"/v/a%20":        "/*", // this 0 is part of an escape
 		}
 		for _, path := range slices.Sorted(maps.Keys(cases)) {
 			t.Run(testutil.CaseName(order, path), func(t *testing.T) {
@@ -60,8 +61,8 @@ func TestSegmentPatternsInAnyOrder(t *testing.T) {
 	}
 }
 
-// Two routes conflict if some request matches both and neither is more specific. The error gives such a path, with 0
-// for each wildcard.
+// Two routes conflict if some request matches both and neither is more specific, because they have as much text around
+// their *. The error gives such a path, with 0 for each wildcard. "" means that there is no error.
 func TestTiesOfSegmentPatterns(t *testing.T) {
 	t.Parallel()
 	f := func(a, b Match, want string) {

@@ -11,7 +11,7 @@ import (
 )
 
 // Upstreams may ignore case, extra slashes and ";x", or decode a path again. Each case names the other route that such
-// an upstream could take the path for, whose protection the request would bypass.
+// an upstream could take the path for, whose protection the request would bypass. The numbers are indexes of routes.
 func TestLenientRouter(t *testing.T) {
 	t.Parallel()
 	routes := []Match{
@@ -153,7 +153,8 @@ func FuzzIsAmbiguous(f *testing.F) {
 			return // the request is rejected, or gets the protection of /admin
 		}
 
-		// However often a server decodes the path, it must not arrive at /admin.
+		// Whether a server decodes the path up to three times (maxDecodings) or not at all, it must not arrive at
+		// /admin.
 		decoded := canonical
 		for range maxDecodings + 1 {
 			if reading := path.Clean(decoded); reading == "/admin" || strings.HasPrefix(reading, "/admin/") {
@@ -168,7 +169,8 @@ func FuzzIsAmbiguous(f *testing.F) {
 }
 
 // The check tries each way to read a path. If that is too much work, it gives up and calls the path ambiguous. Long but
-// ordinary paths must stay below that limit.
+// ordinary paths must stay below that limit. A path with escapes may have 128 segments (maxSegments), and all its
+// readings together 16 KiB (maxBytesRead).
 func TestReadingsAreBounded(t *testing.T) {
 	t.Parallel()
 	lenient := NewLenient([]Match{{Paths: paths("/*")}})
@@ -180,8 +182,12 @@ func TestReadingsAreBounded(t *testing.T) {
 		})
 	}
 
+	// Decoded, each backslash begins a segment.
 	f("many backslashes", "/"+strings.Repeat("%5C", 200), true)
+	// Four levels of escapes, each with two readings of "//", are 8 readings of 3 kB.
 	f("many readings of a long path", "//%25252541/"+strings.Repeat("%7C", 1000), true)
+
+	// The first of these has only one reading, and no limit. The others have 2 readings of 3 kB, and 5 of 2 kB.
 	f("many plain segments", strings.Repeat("/a", 4000), false)
 	f("the longest key of S3", "/bucket/"+strings.Repeat("%C3%A9", 512), false)
 	f("a URL for an image proxy", "/300x200/https%3A%2F%2Fa.example%2Fa%2520b%3F"+strings.Repeat("x", 2000), false)

@@ -182,6 +182,7 @@ func TestRouterHosts(t *testing.T) {
 	f(matchCase{request: "GET example.com/x", wantRoute: 3})
 	f(matchCase{request: "GET notexample.com/x", wantRoute: 3})
 	f(matchCase{request: "GET /x", wantRoute: 3})
+	// A name longer than maxHost, which is 253 bytes, matches only routes without hosts.
 	f(matchCase{request: "GET " + strings.Repeat("a", 400) + ".example.com/x", wantRoute: 3})
 	f(matchCase{request: "GET api.example.com/y", wantRoute: 4}) // found in the routes for all hosts
 	f(matchCase{request: "PUT api.example.com/y", wantRoute: 5})

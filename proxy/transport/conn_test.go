@@ -70,8 +70,8 @@ func TestExtraTLSRecordIsNotTheNextResponse(t *testing.T) {
 	}
 }
 
-// An event stream keeps its buffer for hours. It must not get the large one that another upstream has needed for a
-// header.
+// A streamed response can keep its read buffer for hours. It must get an ordinary one (bufferSize, 16 KiB), and not the
+// one of 256 KiB that an earlier response has needed for a large header.
 func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
 	t.Parallel()
 	// /N has a large header and a body of N bytes. /stream stays open.
@@ -112,7 +112,8 @@ func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
 	}
 }
 
-// An event stream changes its buffer after the header. The events that have arrived with the header must survive that.
+// After the header, an event stream changes its buffer from bufferSize (16 KiB) to streamBufferSize (2 KiB). The events
+// that have arrived with the header must survive that.
 func TestEventStreamsGetSmallBuffers(t *testing.T) {
 	t.Parallel()
 

@@ -13,7 +13,7 @@ import (
 // fasthttp indexes the names in Trailer while it parses a header, which takes 2 MiB for 40,000 of them.
 func TestLongTrailerListIsRejectedBeforeItIsParsed(t *testing.T) {
 	t.Parallel()
-	names := strings.Repeat("abc,", 300)
+	names := strings.Repeat("abc,", 300) // more than maxListedNames, which is 256
 
 	f := func(name, fields string, want error) {
 		t.Helper()
@@ -28,6 +28,7 @@ func TestLongTrailerListIsRejectedBeforeItIsParsed(t *testing.T) {
 	}
 	f("one line", "tRAILER: "+names, header.ErrResponseTooLarge)
 	f("a folded line", "Trailer: a\r\n "+names, header.ErrResponseTooLarge)
+	// The reader counts commas, of which these lines have 400.
 	f("many lines", strings.Repeat("Trailer: a,b,c\r\n", 200)+"Server: a", header.ErrResponseTooLarge)
 	f("cache tags after a short list", "Trailer: a,b\r\nCache-Tag: "+names, nil)
 }

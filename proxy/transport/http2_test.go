@@ -127,7 +127,7 @@ func TestFailedConnectionIsNotResetAfterAnUpload(t *testing.T) {
 
 	upload := get("/")
 	upload.Header.SetMethod(http.MethodPost)
-	upload.SetBody(make([]byte, 2*maxSmallBody))
+	upload.SetBody(make([]byte, 2*maxSmallBody)) // only a body above maxSmallBody counts as an upload
 	transport.RoundTrip(t.Context(), upload, new(fasthttp.Response))
 
 	// End the lifetime, as a failure shortly before the upload would.
@@ -228,31 +228,31 @@ func TestClientsShareHTTP2Connection(t *testing.T) {
 		isUpload bool
 		want     bool // the request may use this connection
 	}
-	join := func(step step) {
+	checkJoin := func(step step) {
 		t.Helper()
 		if got := conn.join(step.client, step.isUpload); got != step.want {
 			t.Errorf("%v with %v: got %v, want %v", step.client, conn.requests, got, step.want)
 		}
 	}
 
-	// While Alice is there, Bob gets no upload, and at most maxStreamsPerClient streams.
-	join(step{client: alice, want: true})
-	join(step{client: bob, want: true})
-	join(step{client: bob, isUpload: true, want: false})
+	// While Alice is there, Bob gets no upload, and at most maxStreamsPerClient streams, which is 25.
+	checkJoin(step{client: alice, want: true})
+	checkJoin(step{client: bob, want: true})
+	checkJoin(step{client: bob, isUpload: true, want: false})
 	for range maxStreamsPerClient - 1 {
-		join(step{client: bob, want: true})
+		checkJoin(step{client: bob, want: true})
 	}
-	join(step{client: bob, want: false})
+	checkJoin(step{client: bob, want: false})
 
 	// Alone, he may upload, which reserves the connection for him.
 	conn.leave(alice)
-	join(step{client: bob, isUpload: true, want: true})
-	join(step{client: alice, want: false})
+	checkJoin(step{client: bob, isUpload: true, want: true})
+	checkJoin(step{client: alice, want: false})
 
 	// When his streams and his upload have ended, it is shared again.
 	for range maxStreamsPerClient + 1 {
 		conn.leave(bob)
 	}
-	join(step{client: alice, want: true})
-	join(step{client: bob, isUpload: true, want: false})
+	checkJoin(step{client: alice, want: true})
+	checkJoin(step{client: bob, isUpload: true, want: false})
 }

@@ -90,6 +90,7 @@ func TestLargeBufferedBody(t *testing.T) {
 			})
 			f(testCase{path: "/read", timeout: testTimeout, wantOutcome: Answered, wantStatus: http.StatusOK})
 			f(testCase{path: "/hang", timeout: 100 * time.Millisecond, wantOutcome: TimedOut})
+			// A cancellation looks like a broken connection here. It is the caller that reports it as Aborted.
 			f(testCase{path: "/leave", timeout: testTimeout, wantOutcome: FailedBeforeResponse})
 		})
 	}

@@ -71,7 +71,9 @@ func waitForFreePort(t *testing.T, upstream net.Conn) {
 }
 
 // Node.js exits if the socket of a WebSocket has an error, and the application has no listener for it. So however a
-// WebSocket ends, the upstream must read no reset. In a flood, freeing the local port comes before its last write.
+// WebSocket ends, the upstream must read no reset. In a flood, freeing the local port comes before its last write. The
+// surplus of 20,000 bytes exceeds the read buffer of 16 KiB, so input is left in the socket, which would make a plain
+// close send a reset.
 func TestUpstreamOfAWebSocketGetsANormalEnd(t *testing.T) {
 	t.Parallel()
 	closeClient := func(tunnel *Tunnel) {
@@ -127,6 +129,7 @@ func (closedByPeer) Read([]byte) (int, error)    { return 0, io.EOF }
 func (closedByPeer) Write(p []byte) (int, error) { return len(p), nil }
 
 // If an upstream does not read, the kernel would keep the data and the local port of a closed WebSocket for minutes.
+// The gateway limits that to maxCloseMS, which is 5 s, and the test waits up to 30 s.
 func TestUnsentDataOfAClosedWebSocketIsDropped(t *testing.T) {
 	t.Parallel()
 	result, upstream := exchange(t, handshake(), switching, noKeptPorts)
@@ -144,7 +147,7 @@ func TestAcceptedUploadIsNotCutOff(t *testing.T) {
 	req := get("/")
 	req.Header.SetMethod("PUT")
 	req.Header.Set("Authorization", "Negotiate a")
-	req.SetBodyString(strings.Repeat("x", 40_000) + "end")
+	req.SetBodyString(strings.Repeat("x", 40_000) + "end") // an upload, because maxSmallBody is 16 KiB
 
 	_, upstream := exchange(t, req, "HTTP/1.1 204 No Content\r\n\r\n", noKeptPorts)
 
@@ -153,7 +156,8 @@ func TestAcceptedUploadIsNotCutOff(t *testing.T) {
 	}
 }
 
-// A WebSocket that ends normally keeps its local port for a minute (TIME_WAIT), so only maxTimeWait may do that.
+// A WebSocket that ends normally keeps its local port for a minute (TIME_WAIT), so only maxTimeWait of them may do
+// that, which is 4,000.
 func TestKeptPortsAreLimitedPerMinute(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

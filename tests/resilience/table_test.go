@@ -16,6 +16,15 @@ import (
 // Each row is simulated with three nodes. Unless it says otherwise, 5,000 users send 30 requests a second to one
 // backend that responds in 40 ms. After 10 s, the faults begin, and the users' requests are counted for a minute.
 //
+// The rows are chosen around these rules of the gateway:
+//
+//   - Five failures open a breaker for 5 s, but only if its backend has served nobody else for 5 s, or is unreachable.
+//   - A request with nowhere else to go can pass an open breaker as a trial. Once 8 clients have failed, a node allows
+//     one trial a second.
+//   - A node's retry budget holds 10 retries. It gains one a second, and one for every five requests.
+//   - A backend is slow once it has taken at least 50 ms, and four times as long as most others, for 30 s. Each node
+//     then sends it one probe every 10 s.
+//
 // The numbers in the checks are percentages of those requests. Unless a comment derives them, they are limits for
 // simulated results, which go test -v prints. A "price" is a known weakness, whose row keeps it from growing.
 func TestBreakerWithACrowd(t *testing.T) {
@@ -233,6 +242,7 @@ func p2cRows(add table) {
 			onOneNode(3, rate, responds(507)), firstShareBetween(0, 5))
 	}
 
+	// p2c avoids a failing backend for at most 10 s, so the row counts from 10 s after the fault.
 	recovered := onOneNode(3, 50, responds(507))
 	recovered.faults[0].to = 2 * time.Minute
 	recovered.countFrom = 130 * second
@@ -283,6 +293,7 @@ func slowBackendRows(add table) {
 	alwaysNamedSlow := namedSlowAtLeast(100)
 	equalShare := firstShareBetween(30, 37)
 
+	// Three nodes send a probe every 10 s each, which is 0.25 % of 120 requests a second.
 	add("one of three stays slow", staysSlow(35*second), servedAtLeast(100), fast, firstShareBetween(0.1, 0.4))
 
 	twoOfFive := staysSlow(45 * second)
@@ -290,6 +301,7 @@ func slowBackendRows(add table) {
 	twoOfFive.faults[0].last = 1
 	add("two of five stay slow", twoOfFive, servedAtLeast(100), fast, alwaysNamedSlow)
 
+	// The same probes are 1 % of 30 requests a second.
 	quiet := staysSlow(35 * second)
 	quiet.users.rate = 30
 	add("stays slow, users at 30 rps", quiet, alwaysNamedSlow, firstShareBetween(0.5, 1.5))
@@ -323,6 +335,7 @@ func slowBackendRows(add table) {
 	weighted.route = retries(equalWeights)
 	add("stays slow, weights", weighted, noneNamedSlow, equalShare)
 
+	// The fault ends after 50 s, and the next probe of each node follows within 10 s.
 	recovers := staysSlow(63 * second)
 	recovers.faults[0].to = 50 * second
 	add("recovers", recovers, noneNamedSlow, equalShare)
@@ -416,11 +429,13 @@ func falseAlarmRows(add table) {
 		route:     []setting{hash},
 		others:    strangers(1, reply{status: 200, takes: 2 * second}),
 	}, noneNamedSlow)
+	// 60 ms is enough to count as slow, but only successes are compared.
 	add("the others redirect at once", row{
 		primaries: 3,
 		users:     traffic{reply: reply{status: 200, takes: 60 * time.Millisecond}},
 		faults:    []fault{{effect: responds(302), first: 1, last: 2}},
 	}, noneNamedSlow, servedAtLeast(20))
+	// Neither period lasts the 30 s that it takes.
 	add("slow for 20 s, twice", row{
 		primaries: 3,
 		users:     traffic{rate: 60},
@@ -429,6 +444,7 @@ func falseAlarmRows(add table) {
 			{effect: slower(20), from: 30 * second, to: 50 * second},
 		},
 	}, noneNamedSlow)
+	// 20 ms is below the 50 ms from which a backend can count as slow.
 	add("20 times slower, but quick", row{
 		primaries: 3,
 		users:     traffic{reply: reply{status: 200, takes: time.Millisecond}},
@@ -708,7 +724,7 @@ func strangerRows(add table) {
 	}
 	add("3 strangers after an outage", afterOutage, servedAtLeast(98))
 
-	// Seven are not yet a crowd, so trials are not paced once the users who failed in the outage are forgotten.
+	// A crowd begins at 8, so trials are not paced once the users who failed in the outage are forgotten, after 10 s.
 	later := afterOutage
 	later.others = strangers(7, errorReply(502))
 	later.countFrom += 10 * second
@@ -730,7 +746,8 @@ func onFirst(e effect) []fault { return []fault{{effect: e}} }
 // onAll gives every backend a fault for the whole row.
 func onAll(e effect) []fault { return []fault{{effect: e, last: 99}} }
 
-// retries returns the settings of the first route in config.yaml, followed by more.
+// retries returns the settings of the first route in config.yaml, followed by more: a timeout of 5 s, and three retries
+// with a backoff from 100 ms.
 func retries(more ...setting) []setting {
 	shipped := func(c *proxy.UpstreamConfig) {
 		c.TimeoutMS = 5000
@@ -746,7 +763,7 @@ func longBackoff(c *proxy.UpstreamConfig) {
 	c.Retry.BackoffMS = 1000
 }
 
-// healthCheck adds an active health check with the default intervals.
+// healthCheck adds an active health check with the defaults: every 5 s, with a timeout of 1 s.
 func healthCheck(c *proxy.UpstreamConfig) {
 	c.HealthCheck = &pool.HealthCheckConfig{}
 	c.HealthCheck.SetDefaults()
