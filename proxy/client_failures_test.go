@@ -31,8 +31,7 @@ func TestLargeResponseHeaderDoesNotOpenBreaker(t *testing.T) {
 	t.Parallel()
 	queryBytes := 0
 	upstream := startUpstream(t, func(int, string) string { return longRedirect(queryBytes) })
-	proxy := newTestProxy(t, pool.Options{})
-	route := newRoute(proxy, upstream.url)
+	route := newTestRoute(t, upstream.url)
 
 	// Headers below the limit of 256 KiB pass.
 	for _, queryBytes = range []int{10 << 10, 20 << 10, 200 << 10} {
@@ -43,7 +42,10 @@ func TestLargeResponseHeaderDoesNotOpenBreaker(t *testing.T) {
 		}
 	}
 
-	// Larger ones fail, twice as often as it takes to open the breaker.
+	// Larger ones fail, twice as often as the five times that open a breaker. This needs a new proxy, because the
+	// successes above would excuse any failure for 5 s.
+	proxy := newTestProxy(t, pool.Options{})
+	route = newRoute(proxy, upstream.url)
 	queryBytes = transport.MaxResponseHeader
 	for range 10 {
 		if _, err := tryGet(t, route, "/"); !errors.Is(err, ErrUpstream) {
@@ -204,6 +206,10 @@ func TestOneClientCannotOpenBreaker(t *testing.T) {
 					go func() { _ = getFrom(t, route, attackerIPv6, "/report") }()
 				}
 				for range 50 {
+					// Look first, because the user would pass an open breaker as a trial, and close it.
+					synctest.Wait()
+					checkBreaker(t, proxy, "closed")
+
 					if err := getFrom(t, route, userIP, "/"); err != nil {
 						t.Fatalf("the user got %v", err)
 					}
