@@ -36,6 +36,9 @@ func delayBy(d time.Duration) fakeredis.Fault {
 	}
 }
 
+// shortestBackoff is a [limiter.Options.Rand] with which a node in an outage tries Redis again after every 250 ms.
+func shortestBackoff() float64 { return 0 }
+
 // concurrency returns a limit of Capacity concurrent requests for each user. Unless it is set, its ID is "c".
 func concurrency(limit limiter.Limit) *limiter.Limit {
 	limit.ID = cmp.Or(limit.ID, "c")

@@ -5,14 +5,15 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // Requests start in order of arrival, no permit is idle, and the limit is never exceeded.
@@ -159,18 +160,21 @@ func TestPermitsOfKilledNodeDoNotStopTheQueue(t *testing.T) {
 func TestChangingQueueDoesNotStopRenewals(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
-		node := startNode(t, redis)
+		link := redis.Link()
+		node := startNode(t, link)
+		otherNode := startNode(t, redis)
 		busy := newService(t, limiter.Limit{ID: "busy", Capacity: 1, Wait: time.Minute}, node)
-		quiet := newService(t, limiter.Limit{ID: "quiet", Capacity: 1, Wait: time.Minute}, node)
+		quiet := newService(t, limiter.Limit{ID: "quiet", Capacity: 1, Wait: time.Minute}, node, otherNode)
 		busy.send(0, 10*time.Second)
 		quiet.send(0, 10*time.Second)
 		synctest.Wait()
 
 		// One queue changes faster than Redis replies, for longer than a permit lasts without a renewal.
-		redis.Replies(delayBy(20 * time.Millisecond))
+		link.Replies(delayBy(20 * time.Millisecond))
 		busy.sendImpatientClients(queueTTL + 2*queueRenewal)
 
-		// The permit of the other limit is still taken, so a second request must wait.
+		// The permit of the other limit is still taken, so a second request must wait. It goes to the other node,
+		// which knows of that permit only from Redis.
 		quiet.send(1, time.Second)
 		busy.requests.Wait()
 		quiet.requests.Wait()
@@ -178,32 +182,50 @@ func TestChangingQueueDoesNotStopRenewals(t *testing.T) {
 	})
 }
 
-// The permits expire in Redis during a three-second outage. They must be restored before Redis decides again, even if
-// the node has a lot of unsynced usage.
+// onRecovery is a [redisclient.Watcher] that is called at the moment at which a node has returned to Redis. If it is
+// added last, the node's own watchers have not learned of that yet.
+type onRecovery func()
+
+func (onRecovery) RedisDown(error) {}
+
+func (onRecovery) Prepare(context.Context) error { return nil }
+
+func (f onRecovery) Sync(_ context.Context, event redisclient.Event) {
+	if event == redisclient.Recovered {
+		f()
+	}
+}
+
+// The permit of a running request expires in Redis while its node is cut off. The node must restore it before it
+// returns to Redis, or other nodes would hand it out again in between.
 func TestPermitsAreRenewedBeforeAnOutageEnds(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
-		node := startNodeWith(t, limiter.Options{
-			Redis: redis.Connect(""),
-			Rand:  func() float64 { return 0 }, // the shortest pauses between probes
-		})
+		link := redis.Link()
+		node := startNodeWith(t, limiter.Options{Redis: link.Connect(""), Rand: shortestBackoff})
+		otherNode := startNode(t, redis)
 		service := newService(t, limiter.Limit{Capacity: 1, Wait: time.Minute}, node)
+		usedInRedis := func() int { return testutil.Must(otherNode.State(service.bucket)).Used }
+		usedAtRecovery := 0
+		node.health.Watch(onRecovery(func() { usedAtRecovery = usedInRedis() }))
+
 		service.send(0, 20*time.Second)
 		synctest.Wait()
+		service.send(1, time.Second) // waits for the permit
+		synctest.Wait()
 
-		// During the outage, a rate admits so many users that it takes several batches to charge them.
-		redis.Requests(fakeredis.Lose)
-		service.sendImpatientClients(queueTTL)
-		rate := &limiter.Limit{ID: "r", Scope: limiter.ScopeUser, Rate: 1, Capacity: 100, Period: time.Second}
-		for user := range 320 {
-			node.limiter.Check(t.Context(), []limiter.Bucket{{Key: strconv.Itoa(user), Limit: rate}}, nil)
+		link.Requests(fakeredis.Lose)
+		wait(4 * time.Second) // with a queue, a permit expires after queueTTL, which is 3 s
+		if got := usedInRedis(); got != 0 {
+			t.Errorf("Redis has %d permits in use during the outage, want that the one has expired", got)
 		}
 
-		// Requests keep arriving while the node returns to Redis.
-		redis.Requests(nil)
-		service.sendImpatientClients(time.Second)
+		link.Requests(nil)
 		service.requests.Wait()
 
+		if usedAtRecovery != 1 {
+			t.Errorf("Redis had %d permits in use when the node returned, want 1", usedAtRecovery)
+		}
 		service.expectMostAtOnce(1)
 		if got := node.limiter.Mode(); got != limiter.ModeRedis {
 			t.Errorf("the mode is %s, want redis", got)
@@ -231,32 +253,36 @@ func TestQueueMovesDuringOutage(t *testing.T) {
 	})
 }
 
-// After an outage, Redis still has the queue entry of a request that its node has started locally. When that entry
-// reaches the head of the queue, Redis must not shorten the lifetime of the request's permit.
+// A request is queued in Redis, and its node starts it during an outage. Afterwards, Redis must count it as running,
+// and no longer as waiting. Otherwise its old entry would take the room of another request in the queue.
 func TestQueueKnowsWhatHasStarted(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
-		service := newService(t, limiter.Limit{Capacity: 2, Wait: time.Minute}, startNode(t, redis))
-		service.send(0, 10500*time.Millisecond) // ends just after a renewal
-		service.send(1, 3*time.Second)
-		wait(time.Millisecond)
-		service.send(2, 20*time.Second) // is queued in Redis
-		wait(time.Second)
+		node := startNodeWith(t, limiter.Options{Redis: redis.Connect(""), Rand: shortestBackoff})
+		service := newService(t, limiter.Limit{Capacity: 1, Wait: 10 * time.Second}, node)
+		service.send(0, 6*time.Second)
+		synctest.Wait()
+		service.send(1, 10*time.Second) // is queued in Redis
+		synctest.Wait()
 
-		// Request 1 ends during the outage, and the node gives its permit to request 2.
+		// Request 0 ends during the outage, and the node gives its permit to request 1.
 		redis.Requests(fakeredis.Lose)
-		wait(4 * time.Second)
-		redis.Requests(nil)
-		wait(time.Second)
+		wait(7 * time.Second)
+		service.expectStarted(2)
 
-		// These would get the permit of request 2 if it expired too early.
-		for _, number := range []int{3, 4, 5} {
-			service.send(number, 10*time.Second)
+		redis.Requests(nil)
+		wait(2 * time.Second)
+		if got := node.limiter.Mode(); got != limiter.ModeRedis {
+			t.Errorf("after the outage, the mode is %s, want redis", got)
 		}
+
+		// The queue has room for as many requests as will probably start within the Wait of 10 s. Request 0 has taught
+		// the node that each takes 6 s, so there is room for only one.
+		service.send(2, time.Second)
 		service.requests.Wait()
 
-		service.expectStarted(6)
-		service.expectMostAtOnce(2)
+		service.expectStarted(3)
+		service.expectMostAtOnce(1)
 	})
 }
 

@@ -101,9 +101,9 @@ func TestPermitsOfKilledNodeExpire(t *testing.T) {
 			t.Errorf("after 16 s, the permit of the killed node is still taken: %+v", got)
 		}
 
-		// Now the live node has both permits, and renews them.
+		// Now the live node has both permits, and renews them. A new node knows of them only from Redis.
 		wait(time.Minute)
-		if acquire(t.Context(), node, ann).Allowed {
+		if acquire(t.Context(), startNode(t, redis), ann).Allowed {
 			t.Error("the permits of long requests have expired")
 		}
 
