@@ -215,6 +215,7 @@ func TestCanceledCheckIsNoFailure(t *testing.T) {
 				t.Errorf("got %+v, want allowed locally", got)
 			}
 			cancel()
+			wait(node.redis.Timeout) // the breaker counts at most one timeout in this time
 		}
 
 		if node.Mode() != ModeRedis {
