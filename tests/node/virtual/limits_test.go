@@ -152,16 +152,20 @@ func TestParallelFailedLoginsCauseLockout(t *testing.T) {
 	})
 }
 
-// Only five passwords may be checked at a time, because all could be wrong. Further logins are queued, not rejected.
+// At most five passwords may be checked at a time, because all could be wrong. Further logins are queued, not rejected.
+// Each of the three nodes checks one at a time, so its 20 logins take 2 s, of the 10 s that a login may wait.
 func TestParallelLoginsWait(t *testing.T) {
 	t.Parallel()
 	inBubble(t, checkPassword, func(b *bubble) {
 		cluster, _ := b.startLoginCluster()
 
+		// Each user has a cookie of their own. Logins with the same credentials would be one attempt, and never wait.
 		var users sync.WaitGroup
 		for i := range 60 {
 			users.Go(func() {
-				if got := cluster.login(i, "right"); got != 200 {
+				node := cluster[i%len(cluster)]
+				got := node.get("/login", "Authorization", "Basic right", "Cookie", fmt.Sprint("user=", i))
+				if got != 200 {
 					b.Errorf("login %d: got status %d, want 200", i, got)
 				}
 			})
