@@ -9,6 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/gofiber/fiber/v3"
+
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
@@ -354,12 +357,17 @@ routes:
 	f("exact.example", "/ready", application)
 }
 
-// Fiber responds to its own flash cookie unless the gateway prevents it.
+// Fiber, which runs the middleware, would delete its own flash cookie unless the gateway prevents it.
 func TestFlashCookieIsIgnored(t *testing.T) {
 	t.Parallel()
-	node, _ := nodetest.Start(t, nodetest.BasicRoutes)
-	if got := node.Get("/health", "Cookie", "fiber_flash=90").Header.Get("Set-Cookie"); got != "" {
-		t.Errorf("Set-Cookie is %q", got)
+	node := nodetest.StartWithMiddleware(t, `routes: [{path: /a, upstream: "${UPSTREAM}", middleware: [next]}]`,
+		middleware.Handlers{"next": func(c fiber.Ctx) error { return c.Next() }})
+
+	resp := node.Get("/a", "Cookie", "fiber_flash=90") // an empty list, as MessagePack in hex
+
+	resp.CheckStatus(t, "/a", 200)
+	if got := resp.Header.Get("Set-Cookie"); got != "" {
+		t.Errorf("Set-Cookie is %q, want none", got)
 	}
 }
 
