@@ -21,7 +21,7 @@ import (
 // size is the number of nodes in most tests.
 const size = 3
 
-// timeout is how long a check waits for Redis.
+// timeout is how long a check waits for Redis, which is 50 ms.
 func timeout() time.Duration {
 	return time.Duration(redisclient.DefaultConfig().TimeoutMS) * time.Millisecond
 }
@@ -62,7 +62,8 @@ func (n *node) sendRequest(t *testing.T, bucket limiter.Bucket) limiter.Decision
 	return n.limiter.Load().Check(t.Context(), []limiter.Bucket{bucket}, nil)
 }
 
-// startCluster starts a Redis and the given number of nodes, which run until the test ends.
+// startCluster starts a Redis and the given number of nodes, which run until the test ends. Most tests pass [size],
+// which is 3.
 func startCluster(t *testing.T, nodes int) *cluster {
 	t.Helper()
 	c := &cluster{t: t, redis: limiter.NewFakeRedis(t), start: time.Now()}
@@ -138,7 +139,7 @@ type load struct {
 	spread    []float64 // the part of the requests that each of three nodes gets; a third by default
 }
 
-// skewed returns a spread with which one node gets most requests.
+// skewed returns a spread with which the three nodes get 80, 15 and 5 % of the requests.
 func skewed() []float64 { return []float64{.8, .15, .05} }
 
 // send sends a load for the given time. The last requests may still be in progress when it returns.

@@ -55,7 +55,7 @@ func TestFaults(t *testing.T) {
 				node := startNode(t, Options{Redis: client, Size: clusterOf(2)})
 				ann := Bucket{Key: "ann", Limit: perSecond(Limit{Rate: 1, Capacity: 20})}
 
-				// The first checks try Redis, until their failures open the breaker.
+				// The first checks try Redis, until five failures in a row open the breaker.
 				admitted := 0
 				for range 30 {
 					decision := sendRequest(t, node, ann)
@@ -65,7 +65,7 @@ func TestFaults(t *testing.T) {
 					if decision.Allowed {
 						admitted++
 					}
-					time.Sleep(10 * time.Millisecond) // failures at the same moment count once
+					time.Sleep(10 * time.Millisecond) // timeouts within 50 ms count as one failure
 				}
 				if admitted != 10 {
 					t.Errorf("admitted %d, want 10: one of two nodes has half of the burst", admitted)
@@ -110,7 +110,7 @@ func (r brokenRedis) dial(context.Context, string, string) (net.Conn, error) {
 	return client, nil
 }
 
-// noJitter is an [Options.Rand] that makes the pauses between probes predictable.
+// noJitter is an [Options.Rand] with which a node in an outage tries Redis again after every 250 ms.
 func noJitter() float64 { return 0 }
 
 // If a reply is lost, the request is charged once at most, and the limiter connects again.
@@ -163,11 +163,12 @@ func TestLateRepliesDoNotEndUseOfRedis(t *testing.T) {
 		ann := Bucket{Key: "ann", Limit: perSecond(Limit{Rate: 1, Capacity: 100, Strict: true})}
 		sendRequest(t, node, ann)
 		missTimeout := func(reply []byte) ([]byte, bool) {
-			time.Sleep(node.redis.Timeout + 20*time.Millisecond)
+			time.Sleep(node.redis.Timeout + 20*time.Millisecond) // the call itself would fail only after 100 ms
 			return reply, true
 		}
 
-		// Every third reply is late, so that its request is decided locally.
+		// Every third reply is late, so that its request is decided locally. The breaker opens only after five failures
+		// in a row.
 		decidedLocally := 0
 		for i := range requests {
 			redis.Replies(nil)
@@ -191,7 +192,7 @@ func TestLateRepliesDoNotEndUseOfRedis(t *testing.T) {
 		}
 
 		redis.Replies(nil)
-		wait(2 * time.Second) // the node has synced
+		wait(2 * time.Second) // the node syncs once a second
 		least := 100 - 1 - requests
 		most := least + 6 // the test has lasted for less than 6 s, at 1 token a second
 		if left := redis.tokensIn(t, ann); left < least || left > most {
@@ -210,7 +211,7 @@ func TestCanceledCheckIsNoFailure(t *testing.T) {
 
 		redis.Replies(fakeredis.Lose)
 		for range 2 * redisclient.FailuresToOpen {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond) // Redis has 50 ms
 			if got := node.Check(ctx, []Bucket{ann}, nil); !got.Allowed || got.Source != SourceLocal {
 				t.Errorf("got %+v, want allowed locally", got)
 			}
@@ -284,7 +285,7 @@ func TestCauseIsLoggedOnce(t *testing.T) {
 
 		// The log and Failure have the error, and the key to correct.
 		sendRequests(t, node, 2*redisclient.FailuresToOpen, ann)
-		wait(time.Second)
+		wait(time.Second) // several attempts to recover fail with the same error
 		for _, want := range []string{`"reason":"error"`, "WRONGPASS", "redis.password"} {
 			if !strings.Contains(logged.Line("limiter: redis unavailable"), want) {
 				t.Errorf("the line about the outage lacks %s:\n%s", want, logged.String())

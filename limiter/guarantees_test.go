@@ -20,7 +20,8 @@ const (
 	burst = 200
 )
 
-// overload returns a load of three times the rate, spread evenly. It uses up the burst within half a second.
+// overload returns a load of 600 requests a second, spread evenly, for a global limit whose rate and burst are 200. It
+// uses up the burst within half a second.
 func overload() load {
 	limit := perSecond(limiter.Limit{Rate: rate, Capacity: burst})
 	return load{bucket: limiter.Bucket{Limit: limit}, perSecond: 3 * rate}
@@ -37,7 +38,7 @@ func TestClusterAdmitsLimit(t *testing.T) {
 
 		wantAdmitted   int     // in 5 s: the burst plus five times the rate, or all requests if there are fewer
 		wantMinRatio   float64 // of wantAdmitted
-		wantMaxScripts int     // a second, after the first one
+		wantMaxScripts int     // a second, after the first one; 66 is 20 for each of the three nodes, plus 10 %
 	}{
 		{
 			name:           "even", // each node renews its lease about every 50 ms
@@ -66,7 +67,7 @@ func TestClusterAdmitsLimit(t *testing.T) {
 			wantMaxScripts: 66,
 		},
 		{
-			name:           "small burst", // allows only small leases
+			name:           "small burst", // all leases together hold at most a quarter of it
 			limit:          limiter.Limit{Rate: 1000, Capacity: 100},
 			perSecond:      3000,
 			spread:         skewed(),
@@ -92,7 +93,7 @@ func TestClusterAdmitsLimit(t *testing.T) {
 			wantMaxScripts: 300,
 		},
 		{
-			name:           "low rate", // each node asks for each token
+			name:           "low rate", // too low for a lease, so each node asks for each token
 			limit:          limiter.Limit{Rate: 10, Capacity: 10},
 			perSecond:      200,
 			wantAdmitted:   60,
@@ -116,7 +117,7 @@ func TestClusterAdmitsLimit(t *testing.T) {
 				want := about{requests: test.wantAdmitted, minRatio: test.wantMinRatio, maxRatio: 1.001}
 				cluster.expectAdmittedSince(cluster.start, want)
 
-				maxBurst := float64(test.limit.Capacity) * 1.001
+				maxBurst := float64(test.limit.Capacity) * 1.001 // Redis rounds the stored times
 				if got := cluster.largestBurstSince(cluster.start, float64(test.limit.Rate)); got > maxBurst {
 					t.Errorf("the cluster admits a burst of %.0f above the rate, want at most %.0f", got, maxBurst)
 				}
@@ -199,7 +200,8 @@ func TestClusterAdmitsLimitWithoutRedis(t *testing.T) {
 		{name: "stopped", beginOutage: suspend, wantMinRatio: .95, wantMaxBurstAfter: .4 * burst},
 		{name: "slow", beginOutage: slowDown, wantMinRatio: .95, wantMaxBurstAfter: .4 * burst},
 		{name: "out of memory", beginOutage: fillMemory, wantMinRatio: .95, wantMaxBurstAfter: .4 * burst},
-		// The quietest node leaves a part of its share unused, which is in the bucket afterwards.
+		// The quietest node gets 30 requests a second for its share of 67. So only 82 % of the rate is admitted, and
+		// the rest is in the bucket afterwards.
 		{name: "killed, skewed load", beginOutage: kill, spread: skewed(), wantMinRatio: .75, wantMaxBurstAfter: burst},
 	}
 	for _, test := range tests {
@@ -223,7 +225,7 @@ func TestClusterAdmitsLimitWithoutRedis(t *testing.T) {
 
 				endOutage()
 				up := time.Now()
-				cluster.send(requests, 8*time.Second)
+				cluster.send(requests, 8*time.Second) // a node tries Redis again after at most maxBackoff, 5 s
 				cluster.requests.Wait()
 
 				cluster.expectMode(limiter.ModeRedis)
@@ -246,7 +248,7 @@ func TestClusterAdmitsLimitWhenRedisBeginsToHang(t *testing.T) {
 
 		down := time.Now()
 		cluster.setFaults(faults{requests: fakeredis.Lose})
-		cluster.send(requests, 500*time.Millisecond)
+		cluster.send(requests, 500*time.Millisecond) // the breakers open after about 300 ms
 		cluster.requests.Wait()
 
 		cluster.expectMode(limiter.ModeLocal)
@@ -256,6 +258,7 @@ func TestClusterAdmitsLimitWhenRedisBeginsToHang(t *testing.T) {
 			t.Errorf("the outage admits %.0f more than the rate, want at most %.0f", got, maxBurst)
 		}
 
+		// A node stops waiting for Redis once its first request has timed out.
 		maxTimedOut := int(1.5 * demand * timeout().Seconds()) // the requests of one and a half timeouts
 		if cluster.timedOut > maxTimedOut {
 			t.Errorf("%d requests waited for the whole timeout, want at most %d", cluster.timedOut, maxTimedOut)
@@ -288,6 +291,7 @@ func TestExactLimitsWaitForSilentRedis(t *testing.T) {
 	}{
 		{name: "ordinary", period: time.Second, wantSource: limiter.SourceLocal},
 		{name: "strict", period: time.Second, isStrict: true, wantSource: limiter.SourceRedis},
+		// A node skips the call only for as many tokens as busyTime (50 ms) refills, which is less than one here.
 		{name: "low rate", period: time.Hour, wantSource: limiter.SourceRedis},
 		{name: "open", period: time.Second, onRedisDown: limiter.DownOpen, wantSource: limiter.SourceRedis},
 		{name: "closed", period: time.Second, onRedisDown: limiter.DownClosed, wantSource: limiter.SourceRedis},
@@ -325,11 +329,11 @@ func TestShortStallRejectsNoClientBelowItsLimit(t *testing.T) {
 		cluster := startCluster(t, 3)
 		node := cluster.nodes[0]
 		bucket := limiter.Bucket{Limit: perSecond(limiter.Limit{ID: "own", Rate: 1000, Capacity: 90})}
-		time.Sleep(2 * time.Second) // the node learns of the others
+		time.Sleep(2 * time.Second) // the cluster is idle and healthy at first
 
 		cluster.stallRedis(node)
 
-		for i := range 45 {
+		for i := range 45 { // the share of a node is 90 / 3 = 30
 			if got := node.sendRequest(t, bucket); !got.Allowed {
 				t.Errorf("request %d: got %+v, want an admission", i+1, got)
 			}
@@ -366,7 +370,8 @@ func TestClusterAdmitsLimitWithQueue(t *testing.T) {
 		cluster.redis.Kill()
 		sendAndExpect(phase{lasts: 5 * time.Second, minRatio: .95, maxRatio: 1.05})
 
-		// The rate is exact again once all nodes have returned to Redis.
+		// The rate is exact again once all nodes have returned to Redis. Each tries that after at most maxBackoff,
+		// which is 5 s.
 		cluster.redis.Start()
 		sendAndExpect(phase{lasts: 6 * time.Second, minRatio: .95, maxRatio: 1.05})
 		sendAndExpect(phase{lasts: 2 * time.Second, minRatio: .985, maxRatio: 1.001})
@@ -377,7 +382,7 @@ func TestClusterAdmitsLimitWithQueue(t *testing.T) {
 // If some replies of Redis are late or break off, limits are less exact, but no check takes longer than the timeout.
 func TestClusterAdmitsLimitWithUnreliableRedis(t *testing.T) {
 	t.Parallel()
-	slow := delayBy(20 * time.Millisecond) // within the timeout
+	slow := delayBy(20 * time.Millisecond) // within the timeout of 50 ms
 	late := delayBy(2 * timeout())
 	breakOff := func(reply []byte) (transmitted []byte, open bool) { return reply[:len(reply)/2], false }
 
@@ -587,7 +592,7 @@ func TestClusterAdmitsLimitWhenNodeIsIsolated(t *testing.T) {
 				healed := time.Now()
 				node.isolated.Store(false)
 				node.link.Requests(nil)
-				cluster.send(overload(), 8*time.Second)
+				cluster.send(overload(), 8*time.Second) // the node tries Redis again after at most maxBackoff, 5 s
 				cluster.requests.Wait()
 
 				cluster.expectAdmittedSince(healed, about{requests: 8 * rate, minRatio: .95, maxRatio: 1.02})

@@ -54,7 +54,7 @@ func wait(d time.Duration) {
 func clusterOf(nodes int) func() int { return func() int { return nodes } }
 
 // startNode returns the limiter of a node, which is closed when the test ends. Unless the options have a Redis, it
-// decides everything locally.
+// decides everything locally. With a Redis, it probes it and syncs with it once a second.
 func startNode(t testing.TB, options Options) *Limiter {
 	t.Helper()
 	node := New(options)
@@ -68,7 +68,8 @@ func startNode(t testing.TB, options Options) *Limiter {
 // FakeRedis is a Redis server in virtual time.
 type FakeRedis struct{ *fakeredis.Server }
 
-// NewFakeRedis starts a server that runs until the test ends.
+// NewFakeRedis starts a server that runs until the test ends. Its clients have the default timeout of 50 ms, and the
+// key prefix "rate:test".
 func NewFakeRedis(tb testing.TB) *FakeRedis { return &FakeRedis{fakeredis.New(tb)} }
 
 // Link returns the same server behind a separate network link.
@@ -144,7 +145,7 @@ func withAndWithoutRedis(t *testing.T, test func(t *testing.T, node *Limiter)) {
 }
 
 // beginOutage opens the circuit breakers of the nodes, as failed calls do, so that they decide locally. endOutage
-// returns them to Redis, and charges it for what they have admitted meanwhile.
+// returns them to Redis, and charges it for what they have admitted meanwhile. Redis itself keeps running.
 func beginOutage(nodes ...*Limiter) (endOutage func()) {
 	for _, node := range nodes {
 		for range redisclient.FailuresToOpen {

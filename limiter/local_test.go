@@ -10,7 +10,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// Without Redis, each of N nodes admits 1/N of the burst and of the rate.
+// Without Redis, each of N nodes admits 1/N of the burst and of the rate. N is the number of members, but at least
+// min_nodes.
 func TestLocalShare(t *testing.T) {
 	t.Parallel()
 	ann := Bucket{Key: "ann", Limit: perSecond(Limit{Rate: 50, Capacity: 100})}
@@ -74,7 +75,7 @@ func TestLocalDecisionDescribesTheTightestLimit(t *testing.T) {
 		Decision{Limit: ip.Limit, Source: SourceLocal, Remaining: 2, RetryAfter: 200 * ms, ResetAfter: 300 * ms})
 
 	// With only a global bucket, or none, an admission describes no limit.
-	clock.Advance(3 * ms)
+	clock.Advance(3 * ms) // refills the global bucket
 	expectDecision(t, sendRequest(t, node, global), Decision{Allowed: true, Source: SourceLocal})
 	expectDecision(t, sendRequest(t, node), Decision{Allowed: true})
 }
@@ -206,12 +207,12 @@ func TestFullPartitionAdmitsOneLimit(t *testing.T) {
 		for range seconds {
 			wait(time.Second)
 			for _, node := range nodes {
-				admitted += sendRequests(t, node, 40, ann)
+				admitted += sendRequests(t, node, 40, ann) // more than a node may admit
 			}
 		}
 
 		most := burst + rate*seconds
-		least := most - 3*rate
+		least := most - 3*rate // leaves room for tokens that were leased or unused
 		if admitted < least || admitted > most {
 			t.Errorf("three isolated nodes admitted %d in %d s, want %d to %d", admitted, seconds, least, most)
 		}

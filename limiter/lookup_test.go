@@ -16,10 +16,10 @@ import (
 func TestLookupsEvictNoBucket(t *testing.T) {
 	t.Parallel()
 	node := startNode(t, Options{Now: newClock().Now})
-	node.store.max = 10
+	node.store.max = 10 // buckets
 	limit := perSecond(Limit{Rate: 1, Capacity: 2})
 	ann := Bucket{Key: "ann", Limit: limit}
-	sendRequests(t, node, 2, ann)
+	sendRequests(t, node, 2, ann) // empties her bucket
 
 	for i := range 300 {
 		testutil.Must(node.State(Bucket{Key: strconv.Itoa(i), Limit: limit}))
@@ -33,7 +33,8 @@ func TestLookupsEvictNoBucket(t *testing.T) {
 	}
 }
 
-// If Redis counted the node of a lookup, a sticky caller would get only a share in an outage.
+// Redis counts the nodes that use a bucket, and these divide the limit in an outage. If it counted the node of a lookup
+// too, a caller who uses only one node would get less than the whole limit there.
 func TestLookupOnAnotherNodeChangesNothingInRedis(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -56,7 +57,8 @@ func TestLookupOnAnotherNodeChangesNothingInRedis(t *testing.T) {
 	})
 }
 
-// Tokens that an operator refunds are available on all nodes, even on one that has cached the old state.
+// Tokens that an operator refunds on one node can be used on another, even if that one remembers the bucket as empty.
+// They can be used only once, and not again on the first node.
 func TestRefundReachesAllNodesOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -65,13 +67,13 @@ func TestRefundReachesAllNodesOnce(t *testing.T) {
 		nodeB := redis.startNode(t)
 		ann := Bucket{Key: "ann", Limit: perHour(Limit{Rate: 1, Capacity: 100, Strict: true})}
 		sendRequests(t, nodeA, 60, ann)
-		sendRequests(t, nodeB, 40, ann)
+		sendRequests(t, nodeB, 40, ann) // the last reply tells node B that the bucket is empty
 
 		if got := testutil.Must(nodeA.Refund(ann, 30)); got.Used != 70 || got.Remaining != 30 {
 			t.Errorf("after a refund of 30 got %+v, want 70 used and 30 remaining", got)
 		}
 
-		wait(time.Second) // the cached denial has expired
+		wait(time.Second) // node B trusts that reply for denyCacheTime, which is 1 s
 		if got := sendRequests(t, nodeB, 50, ann); got != 30 {
 			t.Errorf("node B admits %d, want 30", got)
 		}
@@ -85,7 +87,8 @@ func TestRefundReachesAllNodesOnce(t *testing.T) {
 	})
 }
 
-// redis_rate can use a bucket after a refund. It does not see the refund, so it is stricter.
+// The library redis_rate can share a bucket with the gateway, even after a refund. Refunds are in a second key that it
+// does not read, so it may see fewer tokens than there are.
 func TestRedisRateCanUseABucketAfterRefund(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -143,7 +146,7 @@ func TestRefundSurvivesLossOfData(t *testing.T) {
 		ann := Bucket{Key: "ann", Limit: perHour(Limit{Rate: 1, Capacity: 30})}
 		sendRequests(t, callersNode, 30, ann)
 		testutil.Must(operatorsNode.Refund(ann, 30))
-		wait(2 * time.Second)
+		wait(2 * time.Second) // the nodes probe Redis and sync once a second
 
 		redis.FlushAll()
 		wait(2 * time.Second) // the nodes notice, and restore what they know

@@ -47,7 +47,7 @@ func TestMetricsCountDecisionsCallsAndOutages(t *testing.T) {
 			"gateway_limiter_mode{local}":                1,
 			"gateway_limiter_mode_switches_total{local}": 1,
 			"gateway_limiter_mode_switches_total{redis}": 0,
-			"gateway_limiter_divisor{}":                  3,
+			"gateway_limiter_divisor{}":                  3, // the cluster size
 		} {
 			if got, isPresent := metrics[name]; !isPresent || got != want {
 				t.Errorf("%s is %v (present %t), want %v", name, got, isPresent, want)
@@ -62,6 +62,8 @@ func TestMetricsCountDecisionsCallsAndOutages(t *testing.T) {
 	})
 }
 
+// A node gets 500 requests at once for a bucket of 1000. Most of them use a leased token, and only the rest of the last
+// lease stays unused. The bounds are loose, because the sizes of the leases do not matter here.
 func TestMetricsCountGrantedAndUsedLeaseTokens(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

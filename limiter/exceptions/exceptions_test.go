@@ -117,7 +117,7 @@ func TestUnknownFieldIsIgnoredInTermsButNotInASubject(t *testing.T) {
 func TestFullListStillReplacesAndDeletes(t *testing.T) {
 	t.Parallel()
 	list, clock := newTestList()
-	for i := range MaxEntries {
+	for i := range MaxEntries { // blocks the users "0", "1" and so on
 		setException(list, Subject{User: fmt.Sprint(i)}, time.Hour)
 	}
 	terms := Terms{Until: clock.Now().Add(2 * time.Hour), By: "operator"}

@@ -50,7 +50,9 @@ func TestRotatingKnownCredentialsGainOneLimit(t *testing.T) {
 	f("disconnects at once", Abandoned, 0)
 }
 
-// A browser sends the same credentials with many parallel requests. One typo must not lock its user out.
+// A browser sends the same credentials with many parallel requests. One typo must not lock its user out. A disconnect
+// counts as a failure too, unless the password is known: it has recently succeeded. Forms cannot be compared, so they
+// count one by one, up to the limit of 10.
 func TestOverlappingAttemptsCountOnce(t *testing.T) {
 	t.Parallel()
 	f := func(name string, each login, wantFailures int) {
@@ -76,13 +78,14 @@ func TestOverlappingAttemptsCountOnce(t *testing.T) {
 	f("each form counts, up to the limit", login{takes: time.Second, outcome: Failed}, 10)
 }
 
-// A user who leaves a page disconnects the requests for its images.
+// A user who leaves a page disconnects the requests for its images. That is no failure as long as the password is
+// known, which it is for an hour after each success: the time in which the bucket refills.
 func TestUserWhoKeepsLeavingPagesIsNotCharged(t *testing.T) {
 	t.Parallel()
 	page := login{password: "right", outcome: Succeeded}
 	image := login{password: "right", takes: time.Second, outcome: Abandoned}
 
-	for _, pause := range []time.Duration{0, 10 * time.Minute} {
+	for _, pause := range []time.Duration{0, 10 * time.Minute} { // the second is more than minKnownTime, 5 minutes
 		t.Run(pause.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				node := newNodeWithoutRedis(10) // its share is a single failure
@@ -125,5 +128,5 @@ func TestAbandonedCredentialsCountWhenTheyAreEvicted(t *testing.T) {
 	}
 
 	f("password check", time.Second, 1)
-	f("long poll", 30*time.Second, 0)
+	f("long poll", 30*time.Second, 0) // more than slowestRejection, which is 5 s
 }

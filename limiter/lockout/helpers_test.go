@@ -17,7 +17,8 @@ import (
 // block is the shortest lockout of [tenPerHour].
 const block = 15 * time.Minute
 
-// tenPerHour returns the bucket of a caller who may fail 10 times. One failure is forgiven every 6 minutes.
+// tenPerHour returns the bucket of a caller who may fail 10 times. One failure is forgiven every 6 minutes. A lockout
+// lasts for at least 15 minutes.
 func tenPerHour(key string) Bucket {
 	limit := &limiter.Limit{ID: "login", Scope: limiter.ScopeIP, Rate: 10, Capacity: 10, Period: time.Hour}
 	return Bucket{Limit: limit, Key: key, Block: block}

@@ -109,6 +109,7 @@ func TestRightPasswordsAreNotRefused(t *testing.T) {
 	}
 }
 
+// Credentials that have recently succeeded are known, and need none of the 10 permits that bound parallel attempts.
 func TestKnownCredentialsSkipTheQueueUntilTheyFail(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -124,7 +125,7 @@ func TestKnownCredentialsSkipTheQueueUntilTheyFail(t *testing.T) {
 		uploads.Go(func() { logInAtOnce(t, node, ann, repeated(10, login{takes: time.Minute, outcome: Succeeded})) })
 		synctest.Wait()
 
-		// A new password waits in vain. So does a form, which never becomes known.
+		// A new password waits in vain, for the MaxWait of 10 s. So does a form, which never becomes known.
 		for _, unknown := range []login{form, {password: "other", outcome: Succeeded}} {
 			if _, err := logIn(t, node, ann, unknown); !errors.Is(err, limiter.ErrTooLong) {
 				t.Errorf("%+v got %v, want %v", unknown, err, limiter.ErrTooLong)
@@ -192,6 +193,7 @@ func TestRefundForgivesFailures(t *testing.T) {
 		ann := tenPerHour("ann")
 		logInAtOnce(t, node, ann, withDifferentPasswords(10, login{outcome: Failed}))
 
+		// The refund also lifts the lockout. Each of the other 7 failures is forgiven after 6 minutes.
 		want := limiter.BucketState{Capacity: 10, Used: 7, Remaining: 3, ResetAfter: 7 * 6 * time.Minute}
 		if got := testutil.Must(node.Refund(ann, 3)); got != want {
 			t.Errorf("after a refund of 3: got %+v, want %+v", got, want)
@@ -214,11 +216,12 @@ func TestLookupStoresNoCaller(t *testing.T) {
 	}
 }
 
+// A node stores at most maxCallers, which is 50,000. Beyond that, it evicts callers with few failures first.
 func TestFloodOfKeysIsBoundedAndEndsNoLockout(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		node := newNodeWithoutRedis(1)
-		lockedOut := tenPerHour(strings.Repeat("long", 1000))
+		lockedOut := tenPerHour(strings.Repeat("long", 1000)) // keys of more than 128 bytes are hashed
 		node.Charge(lockedOut, 10)
 
 		for i := range 2 * maxCallers {
@@ -244,6 +247,8 @@ func TestPeekTakesNoLockWhileNobodyIsLockedOut(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		node := newNodeWithoutRedis(1)
+
+		// Charge does not apply the block of 15 minutes.
 		node.Charge(tenPerHour("ann"), 10)
 		time.Sleep(7 * time.Minute)       // one failure is forgiven after 6 minutes, which ends ann's lockout
 		node.Charge(tenPerHour("bob"), 9) // one too few for a lockout

@@ -60,7 +60,7 @@ func TestTypoDuringAFailedCallCountsOnce(t *testing.T) {
 				endFault := beginFault(redis)
 				attempt.End(Failed)
 				endFault()
-				time.Sleep(10 * refreshInterval) // the pool drops one broken connection per call
+				time.Sleep(10 * refreshInterval) // one call a second, and each drops one broken connection
 
 				if got := countFailures(node.Lockout, ann); got != 1 {
 					t.Errorf("the node knows of %d failures, want 1", got)

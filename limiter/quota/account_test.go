@@ -27,7 +27,7 @@ func TestRealCostReplacesEstimate(t *testing.T) {
 			wantCharged int
 		}{
 			{isKnown: false, wantCharged: estimate},
-			{cost: -5, isKnown: true, wantCharged: estimate},
+			{cost: -5, isKnown: true, wantCharged: estimate}, // a negative cost counts as unknown
 			{cost: 40, isKnown: true, wantCharged: 40},
 			{cost: 300, isKnown: true, wantCharged: 300},
 			{cost: 0, isKnown: true, wantCharged: 0},
@@ -67,7 +67,8 @@ func TestMeasuredCostIsChargedInFull(t *testing.T) {
 	})
 }
 
-// After an expensive request, the rest of a quota is still there for cheap ones.
+// After an expensive request, the rest of a quota is still there for cheap ones. A request reserves the average of the
+// recent costs, which is 600 at first, but must not reserve more than is left.
 func TestExpensiveRequestLeavesRestOfQuota(t *testing.T) {
 	t.Parallel()
 	withAndWithoutRedis(t, func(t *testing.T, node *Set) {
@@ -88,19 +89,23 @@ func TestExpensiveRequestLeavesRestOfQuota(t *testing.T) {
 	})
 }
 
-// Concurrent requests are admitted only as far as the remaining budget covers them.
+// With CostFrom, the real cost of a request is known only when it ends. So it reserves an estimate in Redis when it
+// starts, and parallel requests on all nodes are admitted only as far as the rest of the quota covers these estimates.
 func TestParallelRequestsCannotAllPass(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const cost = 700
+		const cost = 700 // both the estimate and the real cost of each request
 		nodes := startCluster(t, fakeredis.New(t), 3)
 		limit := monthly(limiter.Limit{Capacity: 40_000, CostFrom: "json:usage"})
 		team := limiter.Bucket{Key: "team", Cost: cost, Limit: limit}
+
+		// Earlier requests use most of the quota. Their exact number does not matter.
 		for i := range 42 { // leaves 40,000 - 42 × 700 = 10,600
 			reserve(t, nodes[i%3], team).commitCost(cost)
 		}
-		wait(time.Second)
+		wait(time.Second) // only separates the two phases
 
+		// 50 requests start at once, and none of them ends before all have been checked.
 		var admitted atomic.Int64
 		var clients sync.WaitGroup
 		for i := range 50 {
@@ -131,7 +136,7 @@ func TestUnknownCostsDoNotLowerTheReservation(t *testing.T) {
 
 		reserve(t, node, ann).commitCost(5000)
 		for range 25 {
-			reserve(t, node, ann).commitUnknownCost()
+			reserve(t, node, ann).commitUnknownCost() // is charged the base cost of 1
 		}
 
 		want := 5 // nearly 25,000 tokens are left, and each job reserves up to 5000
@@ -161,7 +166,7 @@ func TestReservationIsSettledOnce(t *testing.T) {
 			request.refund()
 			request.commitCost(3)
 		}
-		wait(time.Second) // Redis has the refunds
+		wait(time.Second) // Redis has the refunds after the next sync at the latest
 
 		if got := sendRequests(t, node, 20, ann); got != 9 {
 			t.Errorf("%d more requests were admitted, want 9: only the served request is charged", got)
@@ -175,7 +180,7 @@ func TestRefundOfQuotaIsSentAtOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
-		node := startManualNode(t, redis)
+		node := startManualNode(t, redis) // never syncs by itself
 		otherNode := startManualNode(t, redis)
 		ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 1})}
 
@@ -188,7 +193,8 @@ func TestRefundOfQuotaIsSentAtOnce(t *testing.T) {
 	})
 }
 
-// An upstream that is down must not cause a call to Redis for each request.
+// While an upstream is down, each request is admitted by write-behind and then refunded. The two cancel out on the
+// node, and must not cause a call to Redis.
 func TestRefundOfUnreportedUsageNeedsNoCall(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -201,7 +207,7 @@ func TestRefundOfUnreportedUsageNeedsNoCall(t *testing.T) {
 		for range 100 {
 			reserve(t, node, ann).refund()
 		}
-		wait(2 * time.Second)
+		wait(2 * time.Second) // the node syncs once a second
 
 		if got := redis.Scripts() - scriptsBefore; got != 0 {
 			t.Errorf("Redis ran %d scripts, want none", got)
@@ -212,8 +218,9 @@ func TestRefundOfUnreportedUsageNeedsNoCall(t *testing.T) {
 	})
 }
 
-// A stream begins just before the end of a period, in which its caller has used 50,000 tokens. If it ends within half
-// an hour, its cost goes to that period. Later it goes to the current one, because the old bill may have been sent.
+// A stream begins 5 s before the end of a period, in which its caller has used 50,000 tokens. If it ends within
+// closeTime, which is half an hour, its cost goes to that period. Later it goes to the current one, because the old
+// bill may have been sent. A period is listed as provisional for an hour.
 func TestFinalPeriodNeverChanges(t *testing.T) {
 	t.Parallel()
 	costs := func(tokens int) func(*openRequest) {
@@ -264,7 +271,7 @@ func TestFinalPeriodNeverChanges(t *testing.T) {
 					stream := reserve(t, node, ann)
 
 					if !test.clockJumps {
-						wait(10 * time.Second)
+						wait(10 * time.Second) // the period ends, and the node refunds what the stream has reserved
 					}
 					redis.StepClock(test.after)
 					wait(2 * time.Second) // the node learns the new time
@@ -298,7 +305,7 @@ func TestLateStreamIsChargedInFullWithoutRedis(t *testing.T) {
 		reserve(t, node, ann).commitCost(40_000)
 		stream := reserve(t, node, ann)
 
-		wait(25 * time.Hour)
+		wait(25 * time.Hour) // from midnight; a day is closed half an hour after its end
 		reserve(t, node, ann).commitCost(50_000)
 		stream.commitCost(300)
 

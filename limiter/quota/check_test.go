@@ -26,7 +26,7 @@ func TestAnotherNodeSeesExactlyWhatWasUsed(t *testing.T) {
 			admitted += sendRequests(t, node, 1, ann)
 			wait(time.Millisecond)
 		}
-		wait(2 * time.Second) // the usage has been reported
+		wait(2 * time.Second) // the node reports its usage once a second
 
 		if got := testutil.Must(otherNode.State(ann)); got.Used != admitted || got.Remaining != 10_000-admitted {
 			t.Errorf("got %+v, want %d used of 10000", got, admitted)
@@ -34,6 +34,8 @@ func TestAnotherNodeSeesExactlyWhatWasUsed(t *testing.T) {
 	})
 }
 
+// With write-behind, a node admits requests without a call, and reports them with its next sync, within a second.
+// Quotas that must be exact ask Redis for each request instead. Either way, all requests are billed.
 func TestWhichQuotasAskRedisForEachRequest(t *testing.T) {
 	t.Parallel()
 	const (
@@ -76,7 +78,7 @@ func TestWhichQuotasAskRedisForEachRequest(t *testing.T) {
 	f("cost_from", limiter.Limit{Capacity: 1_000_000, CostFrom: "bytes"}, requests)
 }
 
-// What Redis has at any moment is the bill after a crash at that moment.
+// What Redis has at any moment is the bill after a crash at that moment. The nodes report their usage once a second.
 func TestBillIsNeverAheadAndAtMostASecondBehind(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -174,7 +176,7 @@ func TestQuotaIsExceededByAtMostA64th(t *testing.T) {
 				})
 			}
 			clients.Wait()
-			wait(2 * time.Second)
+			wait(2 * time.Second) // the nodes have reported their usage
 
 			// Cheap requests take what the last refunds have left.
 			total := int(served.Load()) + sendRequests(t, nodes[0], 100, limiter.Bucket{Key: "ann", Limit: limit})
@@ -221,9 +223,9 @@ func TestLoweredQuotaAppliesToTheNextRequest(t *testing.T) {
 		ann := largeQuota()
 		sendRequest(t, nodes[0], ann) // this node believes that only one token is used
 		sendRequests(t, nodes[1], 3000, ann)
-		wait(time.Second) // the usage has been reported
+		wait(time.Second) // the next sync reports the usage
 
-		ann.Limit = ann.Limit.WithNumber(2000)
+		ann.Limit = ann.Limit.WithNumber(2000) // less than the 3001 that are used
 
 		for i, node := range nodes {
 			if got := sendRequest(t, node, ann); got.Allowed {
@@ -268,7 +270,7 @@ func TestFurtherCallersAskRedisWhileTheNextSyncIsFull(t *testing.T) {
 		sendRequests(t, node, 2, ann)
 		sendRequests(t, node, 1, bob)
 
-		padNextSync(node, 6400) // as many as a sync takes
+		padNextSync(node, 6400) // maxWriteBehind, the most that a sync takes
 		expectSource(ann, limiter.SourceWriteBehind)
 		expectSource(bob, limiter.SourceRedis)
 
@@ -305,6 +307,8 @@ func TestDenyCacheCountsOvertakenCallsOnce(t *testing.T) {
 	})
 }
 
+// A node trusts a reply that shows a used-up quota for denyCacheTime, which is 1 s, and rejects requests without a call
+// meanwhile.
 func TestUsedUpQuotaCostsOneCallPerSecond(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -334,7 +338,7 @@ func TestRejectionByOneQuotaChargesNoOther(t *testing.T) {
 		admitted := 0
 		for range 5 {
 			admitted += sendRequests(t, node, 2, large, small)
-			wait(2 * time.Second) // so that Redis rejects some, and the deny cache others
+			wait(2 * time.Second) // outlasts the deny cache of 1 s, so that Redis rejects some, and the cache others
 		}
 
 		if used := testutil.Must(node.State(large)).Used; admitted != 3 || used != 3 {
@@ -346,7 +350,7 @@ func TestRejectionByOneQuotaChargesNoOther(t *testing.T) {
 // A valid count begins with two whole numbers: the tokens taken, and the tokens refunded.
 func TestValuesOfOtherProgramsAreNoUsage(t *testing.T) {
 	t.Parallel()
-	const countKey = "rate:test:{q:ann:2027-01}:count"
+	const countKey = "rate:test:{q:ann:2027-01}:count" // of strictQuota, in the month of the fake clock
 
 	f := func(name, key, value string) {
 		t.Run(name, func(t *testing.T) {
@@ -370,5 +374,5 @@ func TestValuesOfOtherProgramsAreNoUsage(t *testing.T) {
 	f("a fraction", countKey, "0.017")
 	f("negative", countKey, "-5 0")
 	f("more refunded than taken", countKey, "5 9")
-	f("too large", countKey, "99999999999999999999 0")
+	f("too large", countKey, "99999999999999999999 0") // more than 2^53
 }

@@ -28,7 +28,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// settleWait is long enough for the nodes to recover from a fault, and to report all usage.
+// settleWait is long enough for the nodes to recover from a fault, and to report all usage. They try Redis again after
+// at most 5 s, and sync once a second.
 const settleWait = 40 * time.Second
 
 // monthly returns a quota of Capacity tokens a month for each user. Unless it is set, its ID is "q".
@@ -80,7 +81,7 @@ func nodeOptions(redis *fakeredis.Server, members int) Options {
 func newNodeWithoutRedis() *Set { return New(nodeOptions(nil, 1)) }
 
 // startNode returns a node that takes itself to be the only one. It probes Redis and syncs with it every second, until
-// the test ends.
+// the test ends. Its requests wait for Redis for 50 ms. The clock of a fake Redis starts on January 15, 2027.
 func startNode(t *testing.T, redis *fakeredis.Server) *Set {
 	t.Helper()
 	return startCluster(t, redis, 1)[0]
@@ -156,7 +157,8 @@ func delayBy(d time.Duration) fakeredis.Fault {
 func breakConnection([]byte) (transmitted []byte, open bool) { return nil, false }
 
 // beginOutage opens the circuit breakers of the nodes, as failed calls do, so that they decide locally. endOutage
-// returns them to Redis, and reports what they have admitted meanwhile.
+// returns them to Redis, and reports what they have admitted meanwhile. During an outage, the nodes together admit
+// about 5 % of a quota.
 func beginOutage(nodes ...*Set) (endOutage func()) {
 	for _, node := range nodes {
 		for range redisclient.FailuresToOpen {

@@ -52,12 +52,12 @@ func TestReadWaitsForTheSyncThatItOvertakes(t *testing.T) {
 		redis := fakeredis.New(t)
 		node := startManualNode(t, redis)
 		ann := largeQuota()
-		sendRequests(t, node, 10, ann)
+		sendRequests(t, node, 10, ann) // 9 of them are not reported yet
 
 		// Only calls that report usage are delayed.
 		redis.Requests(func(request []byte) ([]byte, bool) {
 			if bytes.Contains(request, []byte("Report")) {
-				time.Sleep(node.redis.Timeout / 2)
+				time.Sleep(node.redis.Timeout / 2) // a read waits for a whole timeout
 			}
 			return request, true
 		})
@@ -83,7 +83,7 @@ func TestReadLeavesNoTrace(t *testing.T) {
 			t.Errorf("got %d counters and the keys %q, want only ann's", node.counters.Len(), redis.Keys())
 		}
 
-		// Reading with another quota does not interrupt the write-behind for the real one.
+		// Reading with another number for ann's quota does not interrupt the write-behind for the real one.
 		expectRead(t, node, limiter.Bucket{Key: "ann", Limit: ann.Limit.WithNumber(3)}, 10)
 		scriptsBefore := redis.Scripts()
 		admitted := sendRequests(t, node, 10, ann)
@@ -99,7 +99,7 @@ func TestReadFailsPromptlyWhileRedisIsFrozen(t *testing.T) {
 		redis := fakeredis.New(t)
 		node := startManualNode(t, redis)
 		ann := largeQuota()
-		sendRequests(t, node, 10, ann)
+		sendRequests(t, node, 10, ann) // 9 of them are not reported yet
 
 		releaseReplies := redis.HoldReplies()
 		defer releaseReplies()
@@ -138,7 +138,8 @@ func TestLookupCountsUnreportedUsageOnce(t *testing.T) {
 	})
 }
 
-// Tokens that an operator refunds are available on all nodes, even on one that has cached the old state.
+// Tokens that an operator refunds on one node can be used on another, even if that one remembers the quota as used up.
+// They can be used only once, and not again on the first node.
 func TestRefundReachesAllNodesOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -147,13 +148,13 @@ func TestRefundReachesAllNodesOnce(t *testing.T) {
 		nodeB := startNode(t, redis)
 		ann := strictQuota()
 		sendRequests(t, nodeA, 60, ann)
-		sendRequests(t, nodeB, 40, ann) // all 100 tokens are used
+		sendRequests(t, nodeB, 40, ann) // the last reply tells node B that all 100 tokens are used
 
 		if got := testutil.Must(nodeA.Refund(ann, 30)); got.Used != 70 || got.Remaining != 30 {
 			t.Errorf("after a refund of 30 got %+v, want 70 used and 30 remaining", got)
 		}
 
-		wait(time.Second) // the cached denial has expired
+		wait(time.Second) // node B trusts that reply for denyCacheTime, which is 1 s
 		if got := sendRequests(t, nodeB, 50, ann); got != 30 {
 			t.Errorf("node B admits %d, want 30", got)
 		}
@@ -189,7 +190,7 @@ func TestUnconfirmedRefundRunsAtMostOnce(t *testing.T) {
 		tests := []struct {
 			lost     string
 			setFault func(*fakeredis.Server, fakeredis.Fault)
-			wantUsed int
+			wantUsed int // 50 requests, the refund of 20 if Redis got it, and one more request
 		}{
 			{lost: "call", setFault: (*fakeredis.Server).Requests, wantUsed: 50 + 1},
 			{lost: "reply", setFault: (*fakeredis.Server).Replies, wantUsed: 50 - 20 + 1},

@@ -290,7 +290,7 @@ func TestRefundStaysInItsWindow(t *testing.T) {
 				sendRequests(t, node, 2, ann)
 				fromYesterday := reserve(t, node, ann)
 
-				wait(10 * time.Second)
+				wait(10 * time.Second) // midnight passes; a day stays open for refunds for half an hour
 				sendRequests(t, node, 5, ann)
 				fromYesterday.refund()
 				wait(settleWait)
@@ -307,7 +307,8 @@ func TestRefundStaysInItsWindow(t *testing.T) {
 	}
 }
 
-// The requests of the last moment of a month are reported only in the next one.
+// Requests in the last 100 ms of a month are reported with the next sync, which is a second later and in the next
+// month. They must still be billed to the old one.
 func TestUsageIsReportedToThePeriodOfItsRequests(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -340,13 +341,13 @@ func TestOutageAcrossTheEndOfAMonthLosesNothing(t *testing.T) {
 
 		// During the outage, ann sends a request every second: 60 in the old month, and 90 in the new one.
 		redis.SetError("ERR down")
-		wait(time.Second / 2)
+		wait(time.Second / 2) // so that no request comes exactly at midnight
 		for range 60 + 90 {
 			sendRequest(t, node, ann)
 			wait(time.Second)
 		}
 		redis.SetError("")
-		wait(10 * time.Second)
+		wait(10 * time.Second) // the node tries Redis again after at most 5 s
 
 		previous := billed(t, redis, ann.Limit, PreviousPeriod)
 		current := billed(t, redis, ann.Limit, CurrentPeriod)
@@ -374,6 +375,7 @@ func TestTruncatedReplyKeepsTheWindow(t *testing.T) {
 	})
 }
 
+// A reload moves a quota from UTC+9 to UTC+2, where the same month ends 7 hours later.
 func TestNewTimeZoneMovesTheEndOfAKnownCallersPeriod(t *testing.T) {
 	t.Parallel()
 	withAndWithoutRedis(t, func(t *testing.T, node *Set) {

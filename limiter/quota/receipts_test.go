@@ -88,7 +88,7 @@ func TestQuotaRefundsSurviveReorderedCalls(t *testing.T) {
 // Whether Redis runs a call that has timed out, and when, must not change the bill.
 func TestQuotaIsExactAfterCallsTimeOut(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		delay := delayWith(randomPauses(300 * time.Millisecond)) // up to six timeouts
+		delay := delayWith(randomPauses(300 * time.Millisecond)) // up to six timeouts of 50 ms
 
 		tests := []struct {
 			name              string
@@ -158,11 +158,11 @@ func TestLateReplyLeavesNoLocalDebt(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
 		node := startCluster(t, redis, 3)[0]
-		ann := strictQuota()
+		ann := strictQuota() // of 100
 
 		for i := range 3 {
 			releaseReply := redis.HoldReplies()
-			if got := sendRequest(t, node, ann); !got.Allowed {
+			if got := sendRequest(t, node, ann); !got.Allowed { // times out, and is decided locally
 				t.Errorf("request %d: got %+v, want an admission", i+1, got)
 			}
 
@@ -228,7 +228,7 @@ func TestQuotaStaysExactWhileRepliesAreLost(t *testing.T) {
 		}
 
 		// After the first wave, the node decides locally until Redis confirms the rollbacks. Three syncs fail to do so.
-		sendWave(maxLostCalls + 10)
+		sendWave(maxLostCalls + 10) // more than the 1024 at which it stops making calls
 		sendWave(5)
 		for range 3 {
 			loseReply(startSync(node))
@@ -270,18 +270,19 @@ func TestLostReportIsChargedOnce(t *testing.T) {
 		for _, round := range rounds {
 			requests += sendRequests(t, node, 200, ann)
 
-			// Write-behind goes on until a request needs a call. That call carries the report, and fails.
+			// Write-behind goes on until a 64th of what is left is unreported, about 1500 requests. The next request
+			// needs a call, which carries the report, and fails.
 			round.setFault(fakeredis.Lose)
 			for failed := 0; failed < round.failedCalls; {
 				requests++
 				if sendRequest(t, node, ann).Source == limiter.SourceLocal {
 					failed++
-					wait(200 * time.Millisecond)
+					wait(200 * time.Millisecond) // the request gives up after 50 ms, and its call after 100 ms
 				}
 			}
 
 			round.setFault(nil)
-			wait(6 * time.Second)
+			wait(6 * time.Second) // more than the longest pause between two probes, which is 5 s
 		}
 
 		if got := testutil.Must(startNode(t, redis).State(ann)).Used; got != requests {
@@ -310,7 +311,7 @@ func TestUnreportedUsageSurvivesAFailedReport(t *testing.T) {
 				ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 1000, Strict: true})}
 				sendRequests(t, node, 100, ann)
 				beginOutage(node)
-				sendRequests(t, node, 50, ann)
+				sendRequests(t, node, 50, ann) // the 5 % that a node admits without Redis
 				endOutageWithoutSync(node)
 
 				// The first report of the 50 requests fails.
@@ -323,7 +324,7 @@ func TestUnreportedUsageSurvivesAFailedReport(t *testing.T) {
 				redis.Refuse(false)
 				redis.Requests(nil)
 				redis.Replies(nil)
-				wait(2 * time.Second)
+				wait(2 * time.Second) // refused dials can keep go-redis from dialing for a second
 				node.syncer.Sync(t.Context())
 
 				if got := sendRequests(t, node, 2000, ann); got != 1000-100-50 {
@@ -358,7 +359,7 @@ func TestUnreportedUsageSurvivesOverlappingCalls(t *testing.T) {
 				limit := monthly(limiter.Limit{Capacity: 1000, Strict: true, OnRedisDown: limiter.DownOpen})
 				ann := limiter.Bucket{Key: "ann", Limit: limit}
 				beginOutage(node)
-				sendRequests(t, node, 500, ann)
+				sendRequests(t, node, 500, ann) // all are admitted, because the quota fails open
 				endOutageWithoutSync(node)
 
 				first := startCheck(node, ann)

@@ -27,10 +27,10 @@ func TestEvictedQuotaLosesNoTokens(t *testing.T) {
 		admitted := 0
 		for round := range 40 {
 			admitted += sendRequests(t, node, 1, ann)
-			for i := range 30 {
+			for i := range 30 { // more callers than there is room for
 				sendRequest(t, node, limiter.Bucket{Key: fmt.Sprint(round, " ", i), Limit: ann.Limit})
 			}
-			wait(time.Second)
+			wait(time.Second) // after a sync, their counters can be evicted
 		}
 		wait(time.Minute)
 
@@ -59,8 +59,9 @@ func TestRemovedQuotaLosesNoTokens(t *testing.T) {
 }
 
 // Redis runs a report, but its reply is lost. Meanwhile, another caller needs the room of the counter, and the first
-// caller returns.
-func TestEvictedQuotaIsBilledOnceAfterALostReply(t *testing.T) {
+// caller returns. The counter must not be evicted while its call is in progress: a new one would not know that the call
+// must be rolled back before the usage is reported again.
+func TestReportWithALostReplyIsBilledOnceInAFullStore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
@@ -110,7 +111,9 @@ func TestEvictedCounterIsNoLongerFailing(t *testing.T) {
 	})
 }
 
-func TestQuotasHoldWithMoreCallersThanBuckets(t *testing.T) {
+// A node has room for the counters of only two of five callers. It exceeds that room instead of evicting unreported
+// usage, so each caller gets exactly its quota.
+func TestQuotasHoldWithMoreCallersThanCounters(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const callers, quota = 5, 300
@@ -126,7 +129,7 @@ func TestQuotasHoldWithMoreCallersThanBuckets(t *testing.T) {
 				admitted += sendRequests(t, node, 3, limiter.Bucket{Key: strconv.Itoa(caller), Limit: limit})
 			}
 		}
-		wait(2 * time.Second)
+		wait(2 * time.Second) // the node has reported the usage
 
 		if bill := billed(t, redis, limit, CurrentPeriod); admitted != callers*quota || bill != admitted {
 			t.Errorf("admitted %d and billed %d, want %d", admitted, bill, callers*quota)
@@ -159,7 +162,7 @@ func TestRealCostsSurviveTheEvictionOfTheirBucket(t *testing.T) {
 		for _, request := range running {
 			request.commitCost(100)
 		}
-		wait(2 * time.Second)
+		wait(2 * time.Second) // the node has reported the costs
 
 		if got := billed(t, redis, ann.Limit, CurrentPeriod); got != 3*100 {
 			t.Errorf("billed %d, want 300", got)
@@ -171,7 +174,7 @@ func TestRealCostsSurviveTheEvictionOfTheirBucket(t *testing.T) {
 func TestChecksRunDuringAPassOverAllBuckets(t *testing.T) {
 	t.Parallel()
 	node := newNodeWithoutRedis()
-	node.max = 1024 // counters
+	node.max = 1024 // counters; a pass releases the lock after every 256
 	limit := daily(limiter.Limit{Capacity: 10})
 	fillStore := func(keyPrefix string) {
 		for i := range node.max {
@@ -217,6 +220,7 @@ func TestRequestKeepsAllOfItsCounters(t *testing.T) {
 	})
 }
 
+// In an outage, a node keeps counters with unreported usage beyond its usual maximum, but only up to twice as many.
 func TestStoreIsBoundedInAnOutage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -243,7 +247,7 @@ func TestNeitherFloodsNorLookupsEvictACounter(t *testing.T) {
 		node.max = 10 // counters
 		ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 2})}
 		otherQuota := monthly(limiter.Limit{ID: "flooded", Capacity: 2})
-		sendRequests(t, node, 2, ann)
+		sendRequests(t, node, 2, ann) // uses up her quota
 
 		// Unknown callers of ann's quota are looked up, and another quota is flooded with keys.
 		for i := range 300 {
@@ -270,9 +274,9 @@ func TestCountersOfOldPeriodsAreEvictedFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const callers = 500
 		node := newNodeWithoutRedis()
-		node.max = maxCounters / 10 // full after 13 days
+		node.max = maxCounters / 10 // 6553 counters, so the store is full after 13 days
 		limit := daily(limiter.Limit{Capacity: 1})
-		wait(time.Hour) // the clock starts at midnight, when the previous day is not closed yet
+		wait(time.Hour) // the clock starts at midnight, and the previous day is closed only at 00:30
 
 		for day := range 30 {
 			admitted := 0

@@ -43,7 +43,8 @@ func TestQueueUsesAllPermitsInOrderOfArrival(t *testing.T) {
 	f("one node without Redis", func(t *testing.T) []*Set { return []*Set{startNodeWith(t, limiter.Options{})} })
 }
 
-// If the Redis user may not subscribe or messages are lost, permits are still handed over once a second.
+// Redis publishes a message when it grants a permit to a queued request. If these are lost, the nodes still find out
+// with their next renewal, once a second.
 func TestQueueMovesWithoutMessages(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
@@ -87,7 +88,7 @@ func TestCanceledAndTimedOutRequestsLeaveTheQueue(t *testing.T) {
 		start := time.Now()
 		service.requests.Wait()
 
-		// Request 31 follows 0 at once, and keeps the permit for longer than 32 may wait.
+		// Request 31 follows 0 at once. It keeps the permit for 10 s, but 32 may wait for only 5 s.
 		if want := []int{0, 31}; !slices.Equal(service.started, want) {
 			t.Errorf("the requests %v have started, want %v", service.started, want)
 		}
@@ -100,7 +101,8 @@ func TestCanceledAndTimedOutRequestsLeaveTheQueue(t *testing.T) {
 	})
 }
 
-// Permits granted to the queued requests of a killed node soon go to other requests.
+// Permits granted to the queued requests of a killed node soon go to other requests. They expire after queueTTL, which
+// is 3 s. By then, Redis counts the node as dead, and skips its other requests.
 func TestQueuedRequestsOfKilledNodeExpire(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -118,12 +120,13 @@ func TestQueuedRequestsOfKilledNodeExpire(t *testing.T) {
 		start := time.Now()
 		service.send(2, time.Second)
 		service.requests.Wait()
+		// Requests 0 and 1 take 1 s, their permits are lost for 3 s, and the next renewal comes within 1 s.
 		if took := time.Since(start); took > 6*time.Second {
 			t.Errorf("the last request has ended after %s, want at most 5 s of waiting and its own second", took)
 		}
 
 		// In the end, nothing of the queue stays in Redis.
-		wait(permitTTL)
+		wait(permitTTL) // 15 s, which is also the TTL of the keys
 		redis.SetTime(redis.Now())
 		redis.FastForward(permitTTL) // expires keys
 		isProbe := func(key string) bool { return strings.HasPrefix(key, "rate:test:probes") }
@@ -134,6 +137,7 @@ func TestQueuedRequestsOfKilledNodeExpire(t *testing.T) {
 }
 
 // The queue soon moves again if a killed node held all permits. Requests on a live node keep theirs until they end.
+// With a queue, a permit expires after queueTTL, which is 3 s, unless it is renewed.
 func TestPermitsOfKilledNodeDoNotStopTheQueue(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -144,7 +148,7 @@ func TestPermitsOfKilledNodeDoNotStopTheQueue(t *testing.T) {
 		acquire(t.Context(), killed, service.bucket)
 
 		start := time.Now()
-		service.send(0, 20*time.Second)
+		service.send(0, 20*time.Second) // outlasts that many times
 		service.send(1, 20*time.Second)
 		service.requests.Wait()
 
@@ -171,7 +175,7 @@ func TestChangingQueueDoesNotStopRenewals(t *testing.T) {
 
 		// One queue changes faster than Redis replies, for longer than a permit lasts without a renewal.
 		link.Replies(delayBy(20 * time.Millisecond))
-		busy.sendImpatientClients(queueTTL + 2*queueRenewal)
+		busy.sendImpatientClients(queueTTL + 2*queueRenewal) // 3 s + 2 × 1 s
 
 		// The permit of the other limit is still taken, so a second request must wait. It goes to the other node,
 		// which knows of that permit only from Redis.
@@ -233,7 +237,8 @@ func TestPermitsAreRenewedBeforeAnOutageEnds(t *testing.T) {
 	})
 }
 
-// Queued requests are served during and after an outage, even if Redis has lost its data.
+// Queued requests are served during and after an outage, even if Redis has lost its data. Redis is down from 1 s to 3
+// s.
 func TestQueueMovesDuringOutage(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
@@ -295,7 +300,7 @@ func TestQueueLeavesItsShareToANodeWithoutRedis(t *testing.T) {
 			Size:                func() int { return 3 },
 			MembersWithoutRedis: func() int { return 1 },
 		})
-		wait(2 * time.Second) // until it knows the others
+		wait(2 * time.Second) // the node is idle at first
 		service := newService(t, limiter.Limit{Capacity: 6, Wait: time.Minute}, node)
 
 		service.serveRequestsOf100ms(40)
@@ -305,6 +310,8 @@ func TestQueueLeavesItsShareToANodeWithoutRedis(t *testing.T) {
 	})
 }
 
+// 60 requests of 100 ms queue up for 4 permits, and then a reload changes the limit. The queue keeps moving, with the
+// new number of permits.
 func TestReloadAppliesToQueuedRequests(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -358,7 +365,8 @@ func TestReloadAppliesToQueuedRequests(t *testing.T) {
 	}
 }
 
-// A bad configuration removes a route, and a rollback restores it. Old and new requests share the same permits.
+// A bad configuration removes a route, and a rollback restores it. Old and new requests share the same permits. So a
+// reload drops the buckets of rates, but never a semaphore.
 func TestQueueSurvivesTheRemovalOfItsRoute(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -383,7 +391,7 @@ func TestQueueSurvivesTheRemovalOfItsRoute(t *testing.T) {
 func TestRequestThatWouldWaitTooLongIsRejectedAtOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const lasts = 1900 * time.Millisecond
+		const lasts = 1900 * time.Millisecond // a little less than a fifth of the Wait
 		service := newService(t, limiter.Limit{Capacity: 2, Wait: 10 * time.Second}, startNode(t, fakeredis.New(t)))
 
 		// From four requests, the node learns how long one lasts.

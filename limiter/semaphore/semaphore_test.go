@@ -57,7 +57,7 @@ func TestConcurrencyHoldsForCluster(t *testing.T) {
 }
 
 // A client that waits for each response is never rejected, although each request reaches another node, and releases are
-// sent in the background.
+// sent in the background. A request that overtakes the release of the previous one asks Redis again after 2 ms.
 func TestSequentialRequestsNeedOnePermit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -74,7 +74,8 @@ func TestSequentialRequestsNeedOnePermit(t *testing.T) {
 	})
 }
 
-// The permits of a killed node expire after 15 seconds. The permits of long-running requests do not.
+// The permits of a killed node expire after permitTTL, which is 15 seconds. The permits of long-running requests on a
+// live node do not.
 func TestPermitsOfKilledNodeExpire(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -115,7 +116,8 @@ func TestPermitsOfKilledNodeExpire(t *testing.T) {
 	})
 }
 
-// If Redis answers too late, the permit is free after the next renewal at the latest.
+// Redis grants a permit, but its reply arrives only after the request has been decided locally and has ended. The node
+// must release that permit, and not leave it to expire.
 func TestLateReplyKeepsNoPermit(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
@@ -139,7 +141,7 @@ func TestLateReplyKeepsNoPermit(t *testing.T) {
 		// The request ends before the reply arrives.
 		request.release()
 		releaseReplies()
-		wait(permitRenewal + time.Second)
+		wait(permitRenewal + time.Second) // 6 s; the permit would expire only after 15 s
 
 		if got := testutil.Must(node.State(ann)).Used; got != 0 {
 			t.Errorf("%d permits are taken, want none", got)
@@ -205,7 +207,7 @@ func TestPermitsAreRestoredWhenRedisIsEmpty(t *testing.T) {
 		}
 
 		// Bob's node gets no request, and finds out by its next probe.
-		wait(time.Second)
+		wait(time.Second) // the time between two probes
 		if acquire(t.Context(), thirdNode, bob).Allowed {
 			t.Error("bob gets a third permit after the next probe")
 		}
@@ -220,7 +222,7 @@ func TestClosedLimitGrantsNothingWithoutRedis(t *testing.T) {
 		service := newService(t, limit, startThreeNodes(t, redis)...)
 
 		// Three requests on the first node take all permits, and six wait on all nodes.
-		for _, number := range []int{0, 3, 6} {
+		for _, number := range []int{0, 3, 6} { // the number selects one of the three nodes
 			service.send(number, 10*time.Second)
 		}
 		synctest.Wait()
@@ -254,7 +256,7 @@ func TestRefusedSubscriptionIsRetried(t *testing.T) {
 		service.serveRequestsOf100ms(3)
 
 		redis.Requests(nil)
-		wait(2 * time.Second)
+		wait(2 * time.Second) // a node subscribes again after a second
 
 		if took := service.serveRequestsOf100ms(10); took > 1010*time.Millisecond {
 			t.Errorf("10 requests of 100 ms took %s, want a second", took)
@@ -262,7 +264,7 @@ func TestRefusedSubscriptionIsRetried(t *testing.T) {
 	})
 }
 
-// A Redis that is 30 ms away decides every request, and the limit holds.
+// With a Redis that is 30 ms away, which is within the timeout of 50 ms, all requests start and the limit holds.
 func TestLimitHoldsWithDistantRedis(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
@@ -330,7 +332,8 @@ func TestErrorAboutOneKeyDoesNotAffectOtherCallers(t *testing.T) {
 		redis.Requests(failScriptsOf("stuck"))
 		stuck.release()
 
-		// Each of ann's requests needs the permit that the previous one has released.
+		// Each of ann's requests needs the permit that the previous one has released. If that release waited for the
+		// backoff of the stuck one, which is 20 ms, her next request would be rejected.
 		for i := range 200 {
 			request := acquire(t.Context(), node, limiter.Bucket{Key: "ann", Limit: limit})
 			if !request.Allowed || request.Source != limiter.SourceRedis {
@@ -343,7 +346,8 @@ func TestErrorAboutOneKeyDoesNotAffectOtherCallers(t *testing.T) {
 }
 
 // Calls for one key fail, as when one master of a Redis Cluster is down. Calls for other keys keep the breaker closed,
-// so the node must see for itself that it has to hand out the permits of that key.
+// so the node must see for itself that it has to hand out the permits of that key. It does so after failuresToGrant
+// failed syncs, which is 5.
 func TestQueueMovesWhileOnlyItsCallsFail(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
@@ -398,7 +402,7 @@ func countLocalDecisions(t *testing.T, registry prometheus.Gatherer) (count uint
 // and not only when it expires.
 func TestPermitReleasedWhileAnOutageEndsIsFreeSoon(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
-		const halfOpen = 1 // the state of the breaker after the first successful probe
+		const halfOpen = 1 // the state of the breaker during an attempt to recover
 		redis := fakeredis.New(t)
 		slowLink := redis.Link()
 		node := startNode(t, slowLink)
@@ -406,7 +410,7 @@ func TestPermitReleasedWhileAnOutageEndsIsFreeSoon(t *testing.T) {
 		slowLink.Requests(delayBy(10 * time.Millisecond))
 		ann := limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: 1})}
 
-		// Each round releases the permit during a later call of the recovery.
+		// A recovery makes several calls, each of which takes 10 ms. Each round releases the permit during a later one.
 		for delay := 5 * time.Millisecond; delay < 150*time.Millisecond; delay += 10 * time.Millisecond {
 			request := acquire(t.Context(), node, ann)
 			for range redisclient.FailuresToOpen {
@@ -418,10 +422,10 @@ func TestPermitReleasedWhileAnOutageEndsIsFreeSoon(t *testing.T) {
 
 			wait(delay)
 			request.release()
-			wait(time.Second)
+			wait(time.Second) // the permit would expire only after 15 s
 
 			if testutil.Must(otherNode.State(ann)).Used != 0 {
-				t.Fatalf("a permit that was released %s after the first probe is still in use", delay)
+				t.Fatalf("a permit that was released %s into the recovery is still in use", delay)
 			}
 		}
 	})
@@ -437,7 +441,7 @@ func TestRejectIfFullIgnoresTheRejectionOfALowerNumber(t *testing.T) {
 
 		first := acquire(t.Context(), node, original)
 		defer first.release()
-		acquire(t.Context(), node, original) // is rejected, which the node caches
+		acquire(t.Context(), node, original) // is rejected, which the node caches for 15 ms
 
 		if _, isRejected := node.RejectIfFull(original); !isRejected {
 			t.Error("the limit is not known to be full")

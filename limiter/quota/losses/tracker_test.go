@@ -37,7 +37,8 @@ func warningsFor(tracker *Tracker, month time.Month) []string {
 	return tracker.Warnings(start.Format("2006-01"), start)
 }
 
-// A fault happens in January. A node that starts in March still warns of that month, but not of February.
+// A fault happens on January 15. A node that starts in March still warns of January, but not of February. The record
+// stays small, however large the fault.
 func TestWarningLastsAsLongAsItsPeriod(t *testing.T) {
 	t.Parallel()
 	f := func(name string, fault func(*Tracker, *fakeredis.Server)) {
@@ -52,7 +53,7 @@ func TestWarningLastsAsLongAsItsPeriod(t *testing.T) {
 				fault(tracker, redis)
 				mustSync(t, tracker)
 
-				const untilMarch = 45 * 24 * time.Hour
+				const untilMarch = 45 * 24 * time.Hour // entries are kept for 65 days
 				redis.StepClock(untilMarch)
 				redis.FastForward(untilMarch) // expires keys
 				later := startNode(t, redis)
@@ -85,7 +86,7 @@ func TestWarningLastsAsLongAsItsPeriod(t *testing.T) {
 		}
 	})
 	f("too many nodes have crashed", func(tracker *Tracker, redis *fakeredis.Server) {
-		for i := range 20_000 {
+		for i := range 20_000 { // the record has room for about 5,000
 			tracker.record.Unsent[fmt.Sprint(i)] = unsent{Periods: []string{"2027-01"}, At: redis.Now()}
 		}
 	})
@@ -132,6 +133,6 @@ func TestStoredFormat(t *testing.T) {
 			t.Errorf("got %q, want a warning each for the loss, the eviction and the unsent usage", got)
 		}
 		redis.CheckGet(t, "rate:test:losses:generation", "1")
-		redis.CheckGet(t, "rate:test:losses:counting-since:31", "2027-01-15T08:00:00Z") // one of the markers
+		redis.CheckGet(t, "rate:test:losses:counting-since:31", "2027-01-15T08:00:00Z") // the last of 32 markers
 	})
 }
