@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 )
 
+// A batcher has one worker for each of the MinConns connections, which are 4. It never delays a call to fill a batch.
 func TestBatcherSendsPendingCallsTogether(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -88,7 +88,7 @@ func TestErrorAboutATLSFileNamesItsKey(t *testing.T) {
 }
 
 // go-redis allocates as much as a reply announces, so one bad length could exhaust the memory. In a reply, "*" is
-// followed by the length of an array, and "$" by that of a string.
+// followed by the length of an array, and "$" by that of a string. The limits are 2^20 elements and 8 MiB.
 func TestTooLargeRepliesAreRejected(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -119,6 +119,7 @@ func TestTooLargeRepliesAreRejected(t *testing.T) {
 	}
 }
 
+// Each step of connecting gets 100 ms by default. A distant Redis, for which timeout_ms was raised, needs more.
 func TestLongTimeoutAlsoAppliesToConnecting(t *testing.T) {
 	t.Parallel()
 	config := DefaultConfig()

@@ -34,7 +34,7 @@ func startClientWithDNS(
 func TestClientConnectsWithSlowDNS(t *testing.T) {
 	t.Parallel()
 	lookUpSlowly := func(ctx context.Context, _ string) ([]netip.Addr, error) {
-		if !deadline.Sleep(ctx, time.Second) {
+		if !deadline.Sleep(ctx, time.Second) { // the longest timeout is SetupTimeout, which is 800 ms
 			return nil, ctx.Err()
 		}
 		return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil

@@ -153,7 +153,7 @@ func TestBackoffGrowsUntilRedisStaysAvailable(t *testing.T) {
 		breaker.failCalls(FailuresToOpen, errBroken)
 		expectBackoff((250*ms + 5000*ms) / 2)
 
-		// After more than 5 s, it starts over.
+		// After more than maxBackoff, which is 5 s, it starts over.
 		breaker.Recover(t.Context())
 		time.Sleep(6 * time.Second)
 		breaker.failCalls(FailuresToOpen, errBroken)
@@ -177,7 +177,7 @@ func TestThreeProbesCloseTheBreaker(t *testing.T) {
 		synctest.Wait()
 
 		breaker.failCalls(FailuresToOpen, errBroken)
-		const untilThirdAttempt = (250 + 500 + 1000) * time.Millisecond
+		const untilThirdAttempt = (250 + 500 + 1000) * time.Millisecond // the first three backoffs
 		time.Sleep(untilThirdAttempt - time.Nanosecond)
 		synctest.Wait()
 		if breaker.IsAvailable() || probes.Load() != 6 {
@@ -199,7 +199,8 @@ func TestThreeProbesCloseTheBreaker(t *testing.T) {
 }
 
 // On its own, a node probes 250, 750, 1750, 3750, 7750 and 12750 ms after an outage has begun. But it looks at its
-// peers every 100 ms, and probes early if one has reconnected to Redis.
+// peers every 100 ms, and probes early if one has reconnected to Redis. Each backoff lasts for at least 250 ms. For
+// redialWindow, which is 2 s, after a peer has reconnected, a failed dial is repeated after just these 250 ms.
 func TestBackoffEndsWhenPeersRecover(t *testing.T) {
 	t.Parallel()
 	const ms = time.Millisecond
@@ -325,7 +326,8 @@ func TestIdleNodeNoticesRedisOutage(t *testing.T) {
 	})
 }
 
-// If half of all calls and probes fail, the breaker opens again and again. But its backoff keeps that rare.
+// If half of all calls and probes fail, the breaker opens again and again. But its backoff keeps that rare. Five
+// failures in a row open it, and three good probes in a row close it.
 func TestBreakerDoesNotFlap(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -337,7 +339,7 @@ func TestBreakerDoesNotFlap(t *testing.T) {
 		callRedis := failHalfOfTheTime(rand.New(rand.NewPCG(7, 8)))
 		go breaker.Run(t.Context())
 
-		for range time.Minute / time.Millisecond {
+		for range time.Minute / time.Millisecond { // one call each millisecond
 			time.Sleep(time.Millisecond)
 			synctest.Wait()
 			if breaker.IsAvailable() {

@@ -66,7 +66,9 @@ func TestNoncesOverlapOnlyOnTheSameRedis(t *testing.T) {
 			passTime(outage)
 			linkOfB.Requests(nil)
 
-			haveExpired := outage > 10*time.Second
+			haveExpired := outage > 10*time.Second // two lifetimes of a nonce
+
+			// 20 s are enough to return to Redis, and to read two new nonces.
 			for range 20 {
 				passTime(time.Second)
 				if got := nodeB.Nonces(); haveExpired && got.AreKnown() && got.Overlap(before) {
@@ -103,7 +105,7 @@ func TestRefusedNonceIsLogged(t *testing.T) {
 				options := redisclient.HealthOptions{Now: nowInNanoseconds, Log: zerolog.New(&log)}
 				node := redisclient.NewHealth(redis.Connect(""), options)
 
-				ctx, stop := context.WithTimeout(t.Context(), 30*time.Second)
+				ctx, stop := context.WithTimeout(t.Context(), 30*time.Second) // it warns at most once a minute
 				defer stop()
 				node.Run(ctx)
 
@@ -121,5 +123,5 @@ func TestRefusedNonceIsLogged(t *testing.T) {
 	f("nothing is refused", "none", 0)
 	f("GET", "get", 1)
 	f("SET", "set", 1)
-	f("DEL", "del", 1) // the server's keys do not expire here, so the node deletes the nonce
+	f("DEL", "del", 1) // keys do not expire here, so the node deletes the nonce after 15 probes
 }

@@ -35,8 +35,8 @@ func TestOnlyEntriesThatCannotBeDecryptedAreDeleted(t *testing.T) {
 		hash := node.storeFromTheFuture("\x02\xff") // cannot be decoded
 		redis.hashes[hash]["forged"] = redisclient.Field{
 			Name:    "forged",
-			Version: strings.Repeat("0", 28),
-			Value:   []byte("x"), // cannot be decrypted
+			Version: strings.Repeat("0", 28), // a version has 28 digits
+			Value:   []byte("x"),             // cannot be decrypted
 		}
 
 		for range 3 {

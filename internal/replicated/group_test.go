@@ -106,7 +106,7 @@ func TestMemberDoesNotConfirmWhatItDrops(t *testing.T) {
 		cluster := newClusterWithoutRedis(t, 2, MapOptions{Capacity: 10})
 		writer, member := cluster.nodes[0], cluster.nodes[1]
 		writer.setAndCommit("a", "1")
-		member.options.Capacity = 0
+		member.options.Capacity = 0 // so that any new key is one too many
 
 		receipt := writer.setAndCommit("b", "one too many")
 
@@ -122,7 +122,7 @@ func TestReceiptSaysWhoHasTheChange(t *testing.T) {
 	t.Parallel()
 	loseAllToNode2 := func(_, to string) bool { return to == "2" }
 	messages := 0
-	loseFirstThree := func(_, _ string) bool {
+	loseFirstThree := func(_, _ string) bool { // a commit repeats them every 250 ms for 2 s
 		messages++
 		return messages <= 3
 	}
@@ -211,7 +211,7 @@ func TestRunStoresWhatWasNotDurable(t *testing.T) {
 		// A restarted node gets no gossip here, so it has only what Redis has.
 		expectStoredSoon := func() {
 			t.Helper()
-			time.Sleep(reconcileInterval + time.Millisecond)
+			time.Sleep(reconcileInterval + time.Millisecond) // Run compares the map with Redis every 5 s
 			writer.restart()
 			_ = writer.reconcile()
 			writer.expectEntries(entries{"a": "1"})
@@ -280,6 +280,7 @@ func TestAFullRedisLoadsAMap(t *testing.T) {
 	})
 }
 
+// A node deletes an entry in Redis only if it has expired by both its own clock and that of Redis.
 func TestAClockThatIsAheadDeletesNothingInRedis(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -348,7 +349,7 @@ func TestExpiredEntriesLeaveNodesAndRedis(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := newCluster(t, 1, MapOptions{Capacity: 2})
 		node := cluster.nodes[0]
-		testutil.Must(node.Set("a", []byte("1"), time.Now().Add(90*time.Minute)))
+		testutil.Must(node.Set("a", []byte("1"), time.Now().Add(90*time.Minute))) // the clock starts at midnight
 		go node.group.Run(t.Context())
 
 		time.Sleep(90*time.Minute + time.Second)
@@ -357,7 +358,7 @@ func TestExpiredEntriesLeaveNodesAndRedis(t *testing.T) {
 			t.Errorf("Redis has %v, want the entry", got)
 		}
 
-		time.Sleep(time.Hour)
+		time.Sleep(time.Hour) // until 02:30; Redis is scanned at least every 10 minutes
 		node.expectEntries(entries{})
 		if got := cluster.redis.storedFields(); len(got) > 0 {
 			t.Errorf("Redis still has %v", got)
@@ -374,7 +375,7 @@ func TestStaleReplicaCannotUndoAShorterExpiry(t *testing.T) {
 		stale := testutil.Must(node.Set("a", []byte("month"), time.Now().Add(30*24*time.Hour)))
 		testutil.Must(node.Set("a", []byte("hour"), time.Now().Add(time.Hour)))
 
-		time.Sleep(3 * time.Hour)
+		time.Sleep(3 * time.Hour) // on its own, the new entry would be dropped after 2 hours
 		node.dropExpired(time.Now())
 		node.merge(stale.entry)
 
@@ -390,11 +391,11 @@ func TestWritesDoNotWaitForThePauseBetweenScans(t *testing.T) {
 		writer, reader := cluster.nodes[0], cluster.nodes[1]
 		writer.setLocally("a", "1")
 		_ = writer.reconcile()
-		writer.stored.nextScan = time.Now().Add(time.Hour)
+		writer.stored.nextScan = time.Now().Add(time.Hour) // as after a slow scan
 
 		reconcileAndExpectInRedis := func(want entries) {
 			t.Helper()
-			const isPaced = true
+			const isPaced = true // as in Run, which respects the pause
 			_ = writer.group.reconcile(t.Context(), isPaced)
 
 			reader.restart()
@@ -414,7 +415,7 @@ func TestWritesDoNotWaitForThePauseBetweenScans(t *testing.T) {
 func TestAnInterruptedPullIsResumed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const keys = 2000 // of 200 bytes, which need about ten pages
+		const keys = 2000 // of 200 bytes, which need about ten pages of 48 KiB
 		cluster := newCluster(t, 3, MapOptions{Capacity: keys})
 		failing, healthy, starting := cluster.nodes[0], cluster.nodes[1], cluster.nodes[2]
 		for i := range keys {
@@ -425,7 +426,8 @@ func TestAnInterruptedPullIsResumed(t *testing.T) {
 		cluster.redis.loseData()
 		_ = starting.reconcile()
 
-		// The node hears from both members, and pulls from the first. That one gets only the first three messages.
+		// The node hears from both members, but fetches further pages from only one at a time. The failing one gets no
+		// request after the first three messages in the cluster.
 		messages := 0
 		cluster.network.DropIf(func(_, to string) bool {
 			messages++
@@ -463,6 +465,8 @@ func TestAnInterruptedPullIsResumed(t *testing.T) {
 	})
 }
 
+// Entries are encrypted, and their version is authenticated with them. So a node deletes an entry whose version
+// somebody has changed.
 func TestRedisCanNeitherReadNorForgeEntries(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -537,7 +541,7 @@ func TestTrafficDependsOnTheDifferenceNotOnTheSize(t *testing.T) {
 			t.Errorf("the new node has %d keys, loaded %t; want all, true", len(joining.index), joining.IsLoaded())
 		}
 
-		// Each side sends only its 256 digests.
+		// Each side sends only its 256 digests, of up to 7 bytes each.
 		expectTraffic("nothing differs", 2*2000, func() {
 			writer.pushPull(member)
 			_ = member.reconcile()
@@ -546,7 +550,7 @@ func TestTrafficDependsOnTheDifferenceNotOnTheSize(t *testing.T) {
 		// Three members and Redis get a copy of the entry.
 		expectTraffic("one change", 2000, func() { writer.setAndCommit("one more", value) })
 
-		// Each side pulls the one range of 256 that differs, which has about 80 entries.
+		// Each side pulls the one range of 256 that differs, which has about 80 entries or 18 KB.
 		expectTraffic("a lost change", 60_000, func() {
 			writer.setLocally("lost", "v")
 			writer.pushPull(member)

@@ -262,7 +262,7 @@ func (n *testNode) setLocally(key, value string) Change {
 	return change
 }
 
-// commit sends a change to Redis and to the other members, and waits for their confirmations or the timeout.
+// commit sends a change to Redis and to the other members, and waits for their confirmations or the timeout of 2 s.
 func (n *testNode) commit(change Change) Receipt {
 	done := make(chan Receipt, 1)
 	go func() { done <- n.group.Commit(n.cluster.t.Context(), change) }()

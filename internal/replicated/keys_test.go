@@ -11,7 +11,8 @@ import (
 // The entries in Redis are encrypted with the cluster key, and Redis records which key owns them. A rotation has three
 // steps, in which the nodes get the keys [old, new], then [new, old], and then [new].
 
-// All nodes can restart after any step of a rotation.
+// A rotation gives the nodes the keys [old, new], then [new, old], and then [new]. All nodes can restart after any of
+// these steps.
 func TestEntriesSurviveAChangeOfTheClusterKey(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -109,7 +110,8 @@ func TestNodeWithAWrongKeyAdoptsANewOwner(t *testing.T) {
 }
 
 // One node completes a rotation, while another one misses some of its steps and keeps serving. A change of that node
-// counts as durable only if it can be read with the new key.
+// counts as durable only if it can be read with the new key. The three steps are the keys [old, new], [new, old] and
+// [new].
 func TestNodeThatMissesARotationWritesWithTheNewKeyOrNotAtAll(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
