@@ -30,6 +30,7 @@ func TestApplications(t *testing.T) {
 		webDAV(), subversion(), gitServer(), registry(), django(), djangoUnderGunicorn(), notebook(),
 	}
 
+	// Each application leaves the map, so that only those without a test remain.
 	for _, app := range applications {
 		documented, found := settings[app.name]
 		if !found {
@@ -121,7 +122,7 @@ func start(t *testing.T, dir, program string, args ...string) {
 	harness.StartServer(t, cmd)
 }
 
-// run runs a client until it ends, and returns what it has printed.
+// run runs a client until it ends, and returns what it has printed. It ends the test if the client fails.
 func run(t *testing.T, dir, program string, args ...string) string {
 	t.Helper()
 	return runWithInput(t, dir, "", program, args...)
@@ -145,7 +146,7 @@ func environment(home string) []string {
 		"HOME="+home, "LC_ALL=C.UTF-8", "GIT_CONFIG_NOSYSTEM=1", "http_proxy=", "HTTP_PROXY=", "no_proxy=*")
 }
 
-// largeFile writes 6 MiB that cannot be compressed, more than the gateway accepts by default, and returns them.
+// largeFile writes 6 MiB that cannot be compressed, and returns them. By default, max_body_bytes is only 4 MiB.
 func largeFile(t *testing.T, path string) string {
 	t.Helper()
 	content := make([]byte, 6<<20)

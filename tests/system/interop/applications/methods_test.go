@@ -23,7 +23,8 @@ class Item(View):
 urlpatterns = [path("items/<int:id>", Item.as_view())]
 `
 
-// Django converts the method to upper case. So "delete" must not take the open route.
+// Django converts the method to upper case, so it would obey a "delete" that has missed the protected route for DELETE
+// and taken the open one. The gateway refuses such a method with a 400.
 func TestDjangoGetsNoMethodInLowerCase(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "Django behind the gateway", "django-admin")

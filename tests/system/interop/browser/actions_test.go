@@ -10,7 +10,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// submit opens a form, fills in pairs of names and values, waits for a result with a text, and returns its last word.
+// submit opens a form, fills in pairs of names and values, and waits for a result that contains want. It returns the
+// last word of the result, which for a new API key is its secret.
 func (p *page) submit(action, want string, fields ...string) string {
 	p.t.Helper()
 	p.openForm(action)
@@ -45,7 +46,7 @@ func hasActions(names string) string {
 		.map((b) => b.dataset.action).join() === %q`, names)
 }
 
-// Each form is checked by what clients get afterwards.
+// The forms of the cluster page work. Each is checked by its result, and most also by what clients get afterwards.
 func TestForms(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)

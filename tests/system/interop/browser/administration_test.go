@@ -16,7 +16,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// addKey adds an API key and uses it.
+// addKey adds the API key shop on the first node, and uses it once. It has the scope orders:read, the claim
+// team=<b>pro</b>, and no expiry.
 func (c *cluster) addKey() {
 	c.t.Helper()
 	var added struct{ Key string }
@@ -46,8 +47,8 @@ func TestPageListsKeysAndChanges(t *testing.T) {
 	p.expectNoProblems()
 }
 
-// The node has the section admin of docs/operate/administrators.md. The proxy sends what oauth2-proxy sends after a
-// login.
+// Each user sees only the forms of their role. The node has the section admin of docs/operate/administrators.md, which
+// makes Bob an operator and unknown users viewers. The proxy sends what oauth2-proxy sends after a login.
 func TestPageBehindSingleSignOn(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
@@ -75,6 +76,7 @@ routes:
 	defaultSection := regexp.MustCompile(`admin: .*`).FindString(config)
 	node := harness.Start(t, strings.Replace(config, defaultSection, "admin:\n  port: 0\n"+string(section), 1))
 	harness.WaitForRedis(t, node)
+	// The page gets a breaker to show, and a caller, Ann, who has used 1 of her 5 requests.
 	node.Get("/a")
 	node.Get("/b", "Authorization", "Bearer "+harness.Token(t, "ann"))
 

@@ -140,7 +140,7 @@ func eval[T any](p *page, expression string) (v T) {
 	return v
 }
 
-// waitFor waits until a JavaScript expression is true.
+// waitFor waits until a JavaScript expression is true, and ends the test if it never is.
 func (p *page) waitFor(what, expression string, options ...chromedp.EvaluateOption) {
 	p.t.Helper()
 	testutil.Eventually(p.t, "the page shows "+what, func() bool {

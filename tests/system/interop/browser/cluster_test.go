@@ -22,7 +22,9 @@ type cluster struct {
 	users, catalog *harness.Upstream
 }
 
-// startCluster starts the nodes as processes, and waits until they use Redis. It skips the test without a browser.
+// startCluster starts the nodes as processes, and waits until they use Redis. It skips the test without a browser. The
+// default plan has a quota of 5 requests a month. No route has a cache. The breaker of /users/* opens for an hour after
+// 3 failures, /catalog/* admits 30 requests an hour, and /search has no limit of its own.
 func startCluster(t *testing.T) *cluster {
 	t.Helper()
 	requireBrowser(t)

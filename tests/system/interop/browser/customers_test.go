@@ -61,7 +61,7 @@ func (a *paidAPI) addKey(name, org string) string {
 	return added.Key
 }
 
-// expect sends requests with a JWT or an API key, and checks their status.
+// expect sends this many requests to /a with a JWT or an API key. Each must get the status want.
 func (a *paidAPI) expect(requests int, token string, want int) {
 	a.t.Helper()
 	for range requests {
@@ -90,7 +90,9 @@ func TestRaiseAndBlockACustomer(t *testing.T) {
 	t.Parallel()
 	api := startPaidAPI(t, "user")
 
-	// These callers use about as much as the customer, or more, but are not at their limit.
+	// These callers use about as much as the customer, or more, but are not at their limit. The 30 on pro would fill
+	// the list, which shows 10 rows at first. "almost" has used 80 % of the default quota of 5, where the warning
+	// begins.
 	for i := range 30 {
 		api.expect(6, api.token(fmt.Sprint("larger", i), "pro"), 200)
 	}
@@ -114,7 +116,7 @@ func TestRaiseAndBlockACustomer(t *testing.T) {
 	p.waitFor("the refusal", has("#caller-result", "monthly quota used up"))
 
 	p.openForm("raiseLimit")
-	p.fill("#action [name=number]", "2")
+	p.fill("#action [name=number]", "2") // less than the current quota of 5
 	p.waitFor("that a lower number is refused", `document.querySelector("#action [name=number]:invalid")`)
 	p.confirm("is 20 until", "number", "20")
 	p.waitFor("the focus in the caller's dialog", `document.activeElement.closest("#caller")`)
@@ -122,7 +124,7 @@ func TestRaiseAndBlockACustomer(t *testing.T) {
 	api.expect(1, customer, 200)
 
 	earliestEnd := time.Now().Add(24 * time.Hour)
-	p.submit("blockCaller", "Blocked "+name, "end", "86400")
+	p.submit("blockCaller", "Blocked "+name, "end", "86400") // seconds: a day
 
 	var blocks []struct{ Until time.Time }
 	api.node.AdminRequest(http.MethodGet, "/blocks", "").JSON(t, &blocks)
@@ -209,13 +211,13 @@ func TestCustomerWithSeveralKeys(t *testing.T) {
 	api := startPaidAPI(t, "claim:org")
 	web := api.addKey("web", "acme")
 	app := api.addKey("app", "acme")
-	stranger := api.addKey("acme", "acme-east")
+	stranger := api.addKey("acme", "acme-east") // a key of another org, with the name of this one
 	api.expect(3, web, 200)
 	api.expect(1, api.token("keyless", "default"), 200)
 
 	p := api.openCustomers()
 	p.waitFor("words", has("#usage-about", "requests a month per org"))
-	p.click("#usage tr:nth-child(2) button")
+	p.click("#usage tr:nth-child(2) button") // keyless, who has used less than acme
 	p.waitFor("no block without keys", has("#caller-result", "A block needs")+" && "+lacks("[data-action=blockCaller]"))
 	p.press(kb.Escape)
 
@@ -257,6 +259,7 @@ func TestOrgThatIsNamedLikeAnAPIKey(t *testing.T) {
 		"exp": time.Now().Add(time.Hour).Unix(),
 	}
 	imitator := harness.SignToken(t, "HS256", harness.Secret, claims)
+	// Each org has a quota of 5.
 	api.expect(4, victim, 200)
 	api.expect(5, imitator, 200)
 
@@ -266,9 +269,11 @@ func TestOrgThatIsNamedLikeAnAPIKey(t *testing.T) {
 	p.submit("resetUsage", "Refunded 5")
 
 	p.waitFor("the other bill, unchanged", hasFirstCaller("victim", "4 of 5", "80%"))
-	api.expect(20, imitator, 200)
+	api.expect(20, imitator, 200) // the whole raised quota, since its usage was reset
 }
 
+// The quota counts by org, but a block by user covers only the user of that name. An operator who enters the name of an
+// org must not believe that the whole org is blocked.
 func TestBlockingAnOrgAsAUserWarns(t *testing.T) {
 	t.Parallel()
 	api := startPaidAPI(t, "claim:org")
@@ -304,7 +309,7 @@ func TestSlowResponses(t *testing.T) {
 	p.click(".submit button")
 	eval[bool](p, `(document.querySelector("#action")
 		.addEventListener("close", () => { window.wasClosed = true; }), true)`)
-	p.click(".submit button:last-child")
+	p.click(".submit button:last-child") // Close, while the new secret is on its way
 	p.waitFor("that the user has tried to close the form", "window.wasClosed")
 
 	release()
@@ -338,7 +343,7 @@ routes:
 	p.fill("#search", "127.0.0.1")
 	p.click("#search-form button")
 	p.submit("raiseLimit", "is unlimited until", "number", "unlimited")
-	api.expect(3, "none", 200)
+	api.expect(3, "none", 200) // more than the 1 a day of /a
 
 	p.submit("blockCaller", "Blocked 127.0.0.1 until")
 	api.expect(1, "none", 403)

@@ -26,11 +26,11 @@ routes:
 `}.YAML())
 
 	p := openPage(t, node.URL("/docs"))
-	p.tryItOut("/hello", `"path": "/hello"`)
+	p.tryItOut("/hello", `"path": "/hello"`) // the upstream echoes the request as JSON
 	p.expectNoProblems()
 }
 
-// tryItOut sends the GET request of a path, and waits for a text in the response.
+// tryItOut sends the GET request of a path, and waits for a text in the response. Its status must be 200.
 func (p *page) tryItOut(path, want string) {
 	p.t.Helper()
 	operation := `.opblock-get:has([data-path="` + path + `"]) `

@@ -15,7 +15,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// startShop starts three nodes with 120 routes to 20 services, and requests to some of them.
+// startShop starts three nodes with 120 routes: 6 to each of 20 services, which it returns by name. The service
+// payments has a health check, orders needs a token with a scope from an allowed address, and the breaker of users
+// opens after 3 failures. Until the test ends, requests go to a few routes, most to /catalog/*, and to a path without a
+// route.
 func startShop(t *testing.T) (*cluster, map[string]*harness.Upstream) {
 	t.Helper()
 	requireBrowser(t)
@@ -67,7 +70,8 @@ func (c *cluster) send(rate int, token string, paths ...string) {
 	c.t.Cleanup(func() { cancel(); sending.Wait() })
 }
 
-// findOnFirstScreen waits until one line of the problems has the texts, and can be read without scrolling.
+// findOnFirstScreen waits until the verdict or one of its problems has both texts, and can be read without scrolling,
+// on a phone and on a laptop. cause may be empty.
 func (p *page) findOnFirstScreen(text, cause string) {
 	p.t.Helper()
 	for _, size := range [][2]int64{{360, 640}, {1280, 720}} {
@@ -117,6 +121,7 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	services["payments"].Stop()
 	p.findOnFirstScreen(services["payments"].Addr+" fails its health check", "connection refused")
 	p.waitFor("a red backend", has("#breakers .down:first-child", "connection refused"))
+	// Each service has 6 routes.
 	p.waitFor("its idle routes in its row only",
 		has("#breakers .down", "/payments/* and 5 more")+" && !"+has("#routes", "/payments/*"))
 
@@ -142,7 +147,7 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	c.changeConfig()
 	p.findOnFirstScreen("differs from the majority", "")
 	c.redis.Stop()
-	p.findOnFirstScreen("No Redis on 2 nodes", c.redis.Addr)
+	p.findOnFirstScreen("No Redis on 2 nodes", c.redis.Addr) // the third has crashed
 
 	p.waitFor("the route behind the open breaker, but not as another problem",
 		has("#routes .down", "/users/*")+" && !"+has("#problems", "Route /users/*"))
@@ -155,7 +160,8 @@ func TestLargeConfiguration(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
 	routes := "routes:\n"
-	for i := range 1000 { // only the last backend gets requests
+	// The ports go from 200 down to 1, and nothing listens on them.
+	for i := range 1000 { // only /team999/*, on port 1, gets requests
 		routes += fmt.Sprintf(`  - {path: "/team%d/*", upstream: "http://127.0.0.1:%d", rate_limit: {rps: 100}}`+"\n",
 			i, 200-i%200)
 	}
@@ -171,6 +177,7 @@ func TestLargeConfiguration(t *testing.T) {
 	p.waitFor("the last route first", has("#routes tr.down:first-of-type", "/team999/*")+" && "+
 		has("#problems", "127.0.0.1:1 cannot be reached"))
 
+	// 2000 px are about two screens.
 	height := eval[int](p, "document.documentElement.scrollHeight")
 	if height > 2000 {
 		t.Errorf("the page is %d px high, want at most 2000", height)
@@ -205,6 +212,7 @@ func TestSlownessIsOnTheFirstScreen(t *testing.T) {
 	requireBrowser(t)
 
 	redis := harness.StartRelay(t, harness.StartRedis(t).Addr)
+	// A backend is slow if it takes 4 times as long as its peers (slowFactor). A comparison needs 2 peers (minOthers).
 	slow := harness.StartUpstream(t)
 	slow.Handle(func(http.ResponseWriter, *http.Request) { time.Sleep(1500 * time.Millisecond) })
 	routes := `
@@ -224,9 +232,10 @@ routes:
 	p.findOnFirstScreen("No problems", "")
 	p.waitFor("the round trip to Redis", has(`#nodes [data-label="Redis"]`, "ms"))
 
-	redis.SetFault(harness.Slow, 1) // 200 ms
+	// Redis is slow above a quarter of its timeout (slowFraction), here 750 / 4 = 187.5 ms.
+	redis.SetFault(harness.Slow, 1) // every reply takes 200 ms
 	c.send(60, "", "/tiles/7")
-	time.Sleep(30 * time.Second)
+	time.Sleep(30 * time.Second) // slowAfter, which is 30 s for a backend and 15 s for Redis
 
 	p.findOnFirstScreen("Redis takes up to", "on 3 nodes")
 	p.findOnFirstScreen(slow.Addr+" (route /tiles/*) takes 1.5 s, and the others", "it gets few requests")

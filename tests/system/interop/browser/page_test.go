@@ -26,7 +26,7 @@ func TestClusterPage(t *testing.T) {
 	p.waitFor("no purge without a cache", hasActions("explain"))
 
 	p.click("#customers-tab")
-	p.waitFor("the quota", has("#plans", "requests a month per user\n\t5"))
+	p.waitFor("the quota", has("#plans", "requests a month per user\n\t5")) // as in startCluster
 	p.click("#health-tab")
 
 	c.openBreaker()
@@ -44,7 +44,7 @@ func TestClusterPage(t *testing.T) {
 	c.killNode(p)
 	p.expectNoProblems()
 
-	// The node that serves the page hangs for a while.
+	// The node that serves the page hangs. The page notices that after 4 s without a state.
 	c.nodes[0].Signal(syscall.SIGSTOP)
 	p.waitFor("that it is disconnected", has("#link", "disconnected")+` && document.title.includes("disconnected")`)
 	c.nodes[0].Signal(syscall.SIGCONT)
@@ -62,6 +62,7 @@ func (p *page) waitForMark(label string) {
 func TestChartShowsThePast(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
+	// The second node serves requests until the limit of 30 refuses one, and then one fails.
 	testutil.Eventually(t, "the limit is exhausted", func() bool { return c.nodes[1].Get("/catalog/7").Status == 429 })
 	c.users.Fail("status=503")
 	c.nodes[1].Get("/users/1")
@@ -78,7 +79,7 @@ func TestChartShowsThePast(t *testing.T) {
 	p.expectNoProblems()
 }
 
-// logIn types a wrong token and then the right one.
+// logIn types a wrong token, which the page must refuse, and then the right one.
 func (p *page) logIn() {
 	p.t.Helper()
 	p.waitFor("the login form", `document.activeElement?.id === "token"`)
@@ -93,7 +94,8 @@ func (p *page) logIn() {
 // breakerRow selects the row of the upstream that fails.
 func (c *cluster) breakerRow() string { return fmt.Sprintf(`[data-backend="%s"]`, c.users.Addr) }
 
-// overrideBreakerByKeyboard closes the breaker and ends the override, with the Tab and Enter keys only.
+// overrideBreakerByKeyboard closes the breaker and ends the override, with the keyboard only. It also checks that an
+// override needs the token, that the focus survives updates, and that all nodes learn of the override.
 func (c *cluster) overrideBreakerByKeyboard(p *page) {
 	c.t.Helper()
 	if status := postOverride(c.t, c.nodes[0], c.users.Addr); status != 401 {
@@ -177,7 +179,7 @@ func TestReadOnlyPage(t *testing.T) {
 	requireBrowser(t)
 	upstream := harness.StartUpstream(t)
 	n := harness.Start(t, harness.Config{
-		Secret:   "change-me-in-production",
+		Secret:   "change-me-in-production", // the public default of config.yaml
 		Upstream: upstream.URL,
 		Sections: `
 routes:

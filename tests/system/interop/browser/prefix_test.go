@@ -73,6 +73,7 @@ func TestPageBehindLoadBalancer(t *testing.T) {
 	}
 	p.expectNoProblems()
 
+	// The load balancer has really used every node.
 	for i := range requests {
 		if n := requests[i].Load(); n < 3 {
 			t.Errorf("node %d received %d requests, want at least 3", i, n)

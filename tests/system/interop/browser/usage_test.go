@@ -12,6 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
+// The view Customers shows plans, shadow limits and usage. The page lists the usage only when the user asks for it.
 func TestPageShowsCustomers(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
@@ -47,6 +48,7 @@ routes:
 	p.logIn()
 	p.waitFor("the refusal in words", has("#refusals", "<b>initech</b>: monthly quota used up"))
 	p.waitFor("no plan among the routes", "!"+has("#routes", "plan default"))
+	// A quota is strict only below a million, and vip has exactly that.
 	p.waitFor("for whom the quota is strict", has("#routes", "strict except for vip"))
 
 	const listings = `performance.getEntriesByType("resource").filter((r) => r.name.includes("/usage?")).length`
@@ -56,6 +58,7 @@ routes:
 
 	p.click("#customers-tab")
 	p.waitFor("the result of the shadow limit", has("#shadows", "10\tacme"))
+	// The columns are the plans. Only default has a rate, and the quota is 5 on default and 100 on pro.
 	p.waitFor("the plans",
 		has("#plans", "requests a second per user\n\t500\tunlimited")+" && "+has("#plans", "\t5\t100"))
 
@@ -81,6 +84,7 @@ routes:
 	// The link below the list downloads it as CSV.
 	link := eval[string](p, `document.querySelector("#usage-footer a").href`)
 	file := node.AdminRequest(http.MethodGet, strings.TrimPrefix(link, p.origin), "").Body
+	// The apostrophe keeps a spreadsheet from taking the name for a formula.
 	const wantFile = "key,used,limit,plan,quota\nacme,40,searches,pro,100\n'<b>initech</b>,5,searches,default,5\n"
 	if file != wantFile {
 		t.Errorf("the download is %q, want %q", file, wantFile)
@@ -99,7 +103,7 @@ routes:
 		has("#usage-notices", "▲ the usage is unknown")+` && !document.querySelector("#usage tr")`)
 }
 
-// The state that the page receives has only 50 keys.
+// The state that the page receives has only the 50 most recent keys (maxShownKeys). The filter must find all 65.
 func TestFilterFindsEveryKey(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
@@ -117,6 +121,7 @@ routes:
 	p := openPage(t, "http://"+node.Admin+"/")
 	p.logIn()
 	p.click("#customers-tab")
+	// Each key is a change, but a collapsed list has 5 rows.
 	p.waitFor("a short audit log", `document.querySelectorAll("#changes li").length === 5`)
 
 	// Keys of the same second are ordered by name, so at least one of these two is not among the recent ones.

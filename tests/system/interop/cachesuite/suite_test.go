@@ -23,7 +23,8 @@ var (
 	resultFile = harness.Path("bin/cache-tests.json") // in the format of the suite
 )
 
-// Every case in passed.txt must pass, and the documentation must give a reason for each of the others.
+// The gateway's cache runs the public tests for HTTP caches, which need Node.js. Every case in passed.txt must pass,
+// and RESULTS.md must give a reason for each other required or optimal case that fails.
 func TestPublicSuite(t *testing.T) {
 	checkout := os.Getenv("CACHE_TESTS")
 	if checkout == "" {
@@ -94,7 +95,7 @@ func (s suite) kinds(t *testing.T) map[string]string {
 	return kinds
 }
 
-// run runs all cases. That takes a minute.
+// run starts the suite's server behind a gateway with gateway.yaml, and runs all cases. That takes a minute.
 func (s suite) run(t *testing.T) map[string]result {
 	t.Helper()
 	port := testutil.Ports(t, 1)[0]

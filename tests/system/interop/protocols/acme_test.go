@@ -199,7 +199,8 @@ func (c *acmeCluster) serial(t *testing.T) string {
 	return common
 }
 
-// waitForSerial waits until all nodes have the same new certificate.
+// waitForSerial waits until all nodes have the same new certificate. It returns the serial number, which differs from
+// before.
 func (c *acmeCluster) waitForSerial(t *testing.T, before string) (serial string) {
 	t.Helper()
 	testutil.Eventually(t, "all nodes have the same new certificate", func() bool {
@@ -213,7 +214,7 @@ func (c *acmeCluster) waitForSerial(t *testing.T, before string) (serial string)
 // it without the certificate authority and without Redis.
 func TestCertificatesFromACME(t *testing.T) {
 	t.Parallel()
-	c := startACMECluster(t, acmeOptions{lifetime: 24 * time.Hour})
+	c := startACMECluster(t, acmeOptions{lifetime: 24 * time.Hour}) // no renewal during the test
 	first := c.waitForSerial(t, "")
 
 	// Health checks name no domain.
@@ -237,8 +238,9 @@ func TestCertificatesFromACME(t *testing.T) {
 // All nodes use the next certificate without a restart. The challenges arrive over HTTP.
 func TestCertificatesAreRenewed(t *testing.T) {
 	t.Parallel()
-	// Nodes check their certificates every ten seconds. This one is due at the first check, so that all nodes have the
-	// next one after the second, even if the order is slow. The next one is not renewed again.
+	// Nodes check their certificates every 10 s (checkInterval), and renew one in the last third of its lifetime, here
+	// after 8 s. So it is due at the first check, and all nodes have the next one after the second, even if the order
+	// is slow. The next one is not renewed again.
 	c := startACMECluster(t, acmeOptions{overHTTP: true, lifetime: 12 * time.Second})
 	first := c.waitForSerial(t, "")
 

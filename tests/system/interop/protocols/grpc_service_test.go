@@ -56,7 +56,8 @@ func (*pod) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context   {
 func (*pod) HandleRPC(context.Context, stats.RPCStats)                         {}
 
 // startService starts a gateway whose upstream is an address that can be switched to another pod, as a Kubernetes
-// Service is. Connections are kept for as long as they can be, so that no pause of the test ends one.
+// Service is. Connections are kept for as long as they can be, so that no pause of the test ends one. server has the
+// keys of the section server.
 func startService(t *testing.T, first *pod, server string) (*harness.Relay, testpb.TestServiceClient) {
 	t.Helper()
 	service := harness.StartRelay(t, first.addr)
@@ -74,7 +75,7 @@ routes:
 }
 
 // Within a minute after the upstream's address has moved to another pod, new calls go there, while an open stream stays
-// on the old pod. No call fails, although the client's own connection ends every few seconds meanwhile.
+// on the old pod. No call fails, although max_connection_age_ms ends the client's own connection about every 5 s.
 func TestGRPCCallsFollowAnAddress(t *testing.T) {
 	t.Parallel()
 	old := startPod(t)
@@ -100,6 +101,7 @@ func TestGRPCCallsFollowAnAddress(t *testing.T) {
 	callAndPing()
 
 	service.SetTarget(startPod(t).addr)
+	// A connection to an upstream gets new calls for at most a minute (transport.MaxConnAge).
 	for switchedAt := time.Now(); time.Since(switchedAt) < time.Minute; time.Sleep(100 * time.Millisecond) {
 		callAndPing()
 	}
@@ -135,6 +137,8 @@ func TestHangingGRPCServerIsLeft(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// After a timeout, a connection gets new calls only until it is 1 s old (maxFailedConnAge). So one call that hangs
+	// for 3 s is enough to end it.
 	old.hangs.Store(true)
 	service.SetTarget(startPod(t).addr)
 	testutil.Eventually(t, "a call is served", func() bool { return call(3*time.Second) == nil })

@@ -73,6 +73,7 @@ func TestGRPCInterop(t *testing.T) {
 	clear := startServer(t)
 	secure := startServer(t, grpc.Creds(creds))
 
+	// The largest message of a client has 271,828 bytes of payload. The TLS gateway has the default limit.
 	gateway := harness.Start(t, harness.Config{Upstream: "h2c://" + clear, Sections: `
 defaults: {max_body_bytes: 272000} # for each message; the largest is a little smaller
 routes:
@@ -180,6 +181,7 @@ routes:
 	if len(limited.Details()) != 1 {
 		t.Fatalf("got the details %v, want the time to wait", limited.Details())
 	}
+	// The next token comes in a day, so a minute is a generous lower bound.
 	info, ok := limited.Details()[0].(*errdetails.RetryInfo)
 	if !ok || info.GetRetryDelay().AsDuration() < time.Minute {
 		t.Errorf("got the details %v, want the time to wait", limited.Details())

@@ -90,8 +90,9 @@ func provider(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// startGuide runs the first example of the guide with a primary that fails, and with the API key of one user, whose
-// budget is 1,000,000 tokens. replacements are pairs of an old and a new text in the example.
+// startGuide runs the first example of docs/guides/language-models.md with a primary that fails, and with provider as
+// the backup. The API key key-of-ann has a budget of 1,000,000 tokens. replacements are pairs of an old and a new text
+// in the example.
 func startGuide(t *testing.T, replacements ...string) *harness.Node {
 	t.Helper()
 	guide, err := os.ReadFile(harness.Path("docs/guides/language-models.md"))
@@ -177,7 +178,9 @@ func TestOpenAISDK(t *testing.T) {
 		waitForUsage(t, node, (i+1)*usage, (i+1)*usage)
 	}
 
-	// A stream without IncludeUsage hides its usage. The estimate for 200 KB, about 50,000 tokens, uses up the budget.
+	// A stream without IncludeUsage hides its usage, so the gateway estimates a token for every 4 bytes
+	// (bytesPerToken). The prompt of 200 KB makes 50,000, which uses up the budget. The JSON around it and the events
+	// add a few.
 	if err := drain(client.Chat.Completions.NewStreaming(ctx, chat)); err != nil {
 		t.Fatal(err)
 	}
@@ -189,7 +192,8 @@ func TestOpenAISDK(t *testing.T) {
 	}
 }
 
-// The gateway charges whole and streamed Anthropic messages, including their cached tokens.
+// The gateway charges whole and streamed Anthropic messages, including their cached tokens. Each reports 4,000 of
+// input, 5,000 written to the cache, 40,000 read from it and 1,000 of output: 50,000 in all.
 func TestAnthropicSDK(t *testing.T) {
 	t.Parallel()
 	node := startGuide(t,
@@ -216,7 +220,8 @@ func TestAnthropicSDK(t *testing.T) {
 	}
 	waitForUsage(t, node, 2*usage, 2*usage)
 
-	// With its default of two retries, the SDK must not sleep until the budget resets.
+	// With its default of two retries, the SDK must not sleep until the budget resets. The gateway prevents that with
+	// X-Should-Retry: false.
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	_, err := client.Messages.New(ctx, message, anthropicoption.WithMaxRetries(2))
@@ -225,7 +230,8 @@ func TestAnthropicSDK(t *testing.T) {
 	}
 }
 
-// The gateway charges whole and streamed Gemini responses. Each chunk has a running total, so only the last counts.
+// The gateway charges whole and streamed Gemini responses. Each chunk has a running total, so only the last counts. The
+// stream reports 49,001 tokens and then 50,000.
 func TestGeminiSDK(t *testing.T) {
 	t.Parallel()
 	node := startGuide(t,
