@@ -71,7 +71,7 @@ func TestCertificateScriptKeepsTheOldFileUnlessTheNewOneWorks(t *testing.T) {
 		},
 		{
 			name:      "a short key",
-			prepare:   `issue site -newkey rsa:1024 $intermediate`,
+			prepare:   `issue site -newkey rsa:1024 $intermediate`, // the script wants at least 2,048 bits
 			wantError: "key too small",
 		},
 		{
@@ -131,6 +131,7 @@ func TestCertificateScriptKeepsTheTrustOfClients(t *testing.T) {
 		t.Errorf("with the intermediate: %v: %s", err, output)
 	}
 
+	// The new site.pem has only the site's certificate.
 	installed, output, err := renewCertificate(t, installTrustedChain)
 	if err == nil || !strings.Contains(output, "lack its intermediate") {
 		t.Errorf("without the intermediate: got %v and %q, want an error that names it", err, output)
@@ -198,7 +199,8 @@ func TestCertificateScriptInstallsOrdinaryFiles(t *testing.T) {
 }
 
 // renewCertificate runs the commands of issueChain and of prepare, and then deploy/certificate.sh with site.pem and
-// site.key. It returns the file that nginx has afterwards, and what the commands have printed.
+// site.key. It returns the file that nginx has afterwards, and what the commands have printed. Unless prepare changes
+// it, that file has oldCertificate at first. expired.pem and expired.key exist too.
 func renewCertificate(t *testing.T, prepare string) (installed, output string, err error) {
 	t.Helper()
 	harness.Require(t, "deploy/certificate.sh", "openssl")

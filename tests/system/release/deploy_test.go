@@ -16,7 +16,8 @@ import (
 )
 
 // rollingRestart returns a command that runs deploy/rolling.sh with the fake Docker of testdata/rolling. That Docker
-// keeps a line "name health" for each container in the file state, and gives new containers the health in NEW.
+// keeps a line "name health" for each container in the file state, and the ACL rules for Redis in state.acl. It
+// calls new containers new1, new2 and so on, and gives them the health in NEW. HEALTH_TIMEOUT is in seconds.
 func rollingRestart(state string, env ...string) *exec.Cmd {
 	cmd := exec.Command(harness.Path("deploy/rolling.sh"))
 	cmd.Env = append(os.Environ(),
@@ -105,7 +106,8 @@ func TestRollingRestartOnlyAddsARedisPassword(t *testing.T) {
 	f("", "new", "") // a first password would lock the old gateways out
 }
 
-// An old gateway with an open stream takes over two minutes to stop, which must not look like a script that hangs.
+// An old gateway with an open stream takes over two minutes to stop, which must not look like a script that hangs. The
+// script gives it 140 s, as stop_grace_period in docker-compose.yml does.
 func TestRollingRestartSaysWhatItWaitsFor(t *testing.T) {
 	t.Parallel()
 	state := filepath.Join(t.TempDir(), "state")

@@ -53,7 +53,7 @@ func TestProductionScriptCreatesSecretsAndPrintsNone(t *testing.T) {
 	wantHash := fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(repo.read("secrets/prometheus_token"))))
 	repo.checkSettings(map[string]string{
 		"GATEWAY_ENV":           "production",
-		"MIN_NODES":             "3",
+		"MIN_NODES":             "3", // the script's default
 		"PROMETHEUS_TOKEN_HASH": wantHash,
 		"COMPOSE_PROJECT_NAME":  "shop", // from the name of the directory
 	})
@@ -128,7 +128,8 @@ func TestProductionScriptOpensThePortsOnlyForHTTPS(t *testing.T) {
 		{
 			name:     "a proxy that moves to this machine closes the ports",
 			commands: "deploy/production.sh --proxy 10.0.0.5 && deploy/production.sh --proxy localhost",
-			want:     map[string]string{"GATEWAY_BIND": "", "TRUSTED_PROXIES": "172.28.0.1"},
+			// Without SUBNET_PREFIX, the bridge is 172.28.0.1.
+			want: map[string]string{"GATEWAY_BIND": "", "TRUSTED_PROXIES": "172.28.0.1"},
 		},
 		{
 			name:     "a proxy replaces HTTPS at nginx",
@@ -162,6 +163,7 @@ func TestProductionScriptChangesNothingInASecondRun(t *testing.T) {
 	t.Parallel()
 	repo := newClone(t)
 	repo.mustRun("deploy/production.sh --https")
+	// The operator edits the files. A JWT_SECRET in .env would have stopped a first run.
 	repo.mustRun("echo '# edited' | tee -a config.production.yaml docker-compose.override.yml .env")
 	repo.mustRun("echo JWT_SECRET=for-another-service >> .env")
 	before := repo.files()
@@ -207,6 +209,7 @@ TRUSTED_PROXIES=10.0.0.5
 	repo.checkSettings(map[string]string{
 		"COMPOSE_FILE": strings.Replace(httpsFiles, "docker-compose.override.yml", "compose.override.yaml", 1),
 	})
+	// The script drops the line with admin, because it writes that section itself.
 	if got := repo.read("config.production.yaml"); !strings.HasPrefix(got, routes) {
 		t.Errorf("config.production.yaml does not begin with the routes:\n%s", got)
 	}
@@ -326,7 +329,7 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 		},
 		{
 			name:    "so would the address of the bridge",
-			command: "deploy/production.sh --proxy 172.28.0.1/32",
+			command: "deploy/production.sh --proxy 172.28.0.1/32", // the default of SUBNET_PREFIX is 172.28
 			want:    "needs --proxy localhost",
 		},
 		{
@@ -408,7 +411,7 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 		},
 		{
 			name:    "another run is in progress",
-			given:   "mkdir -p secrets/new",
+			given:   "mkdir -p secrets/new", // where a run keeps its files until it has finished
 			command: "deploy/production.sh",
 			want:    "running twice",
 		},
@@ -481,8 +484,9 @@ func newClone(t *testing.T) *clone {
 	return c
 }
 
-// run runs shell commands with the fake Docker of testdata/production, and without the variables of this process.
-// The commands can set VOLUMES to the volumes that Docker has, and RUNNING to the project that is running.
+// run runs shell commands with the fake Docker of testdata/production, and without the variables of this process. The
+// commands can set VOLUMES to the volumes that Docker has, RUNNING to the project that is running, NAME to the name
+// that Compose 2 gives the project, and DOCKER_STATUS to the exit status of `docker volume ls`.
 func (c *clone) run(commands string) (output string, err error) {
 	cmd := exec.Command("sh", "-c", commands)
 	cmd.Dir = c.dir

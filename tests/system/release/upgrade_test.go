@@ -78,6 +78,7 @@ func TestUpgradeAndBack(t *testing.T) {
 		t.Errorf("of %d requests, the upstream received %d, and %d got a 200. Failed: %v",
 			len(results), cluster.upstream.Count(), succeeded, results.Failed())
 	}
+	// The route /load has a strict quota named load, and the user has that name too.
 	var quota struct{ Used int }
 	cluster.nodes[0].AdminRequest("GET", "/limits/load?key=load", "").JSON(t, &quota)
 	if quota.Used != len(results) && !cluster.wasRedisLate() {
@@ -215,7 +216,8 @@ func (c *upgradeCluster) balance(nodes []*harness.Node) {
 	}
 }
 
-// replace stops node i, and starts another program with its file and its gossip address.
+// replace stops node i, and starts another program with its file and its gossip address. It checks that the old node
+// finishes a request in progress, that the guide's commands print the right versions, and that the new node serves.
 func (c *upgradeCluster) replace(i int, program, version string) {
 	t := c.t
 	t.Helper()
@@ -293,8 +295,8 @@ func (c *upgradeCluster) stopDuringRequest(n *harness.Node) {
 	}
 }
 
-// checkSharedState changes what the nodes share through one of them. All nodes must follow, and keep what earlier steps
-// have done.
+// checkSharedState revokes another token through one node. All nodes must reject it and the earlier ones, still have
+// the open breaker, see one configuration, and share the limits of /bucket and /quota.
 func (c *upgradeCluster) checkSharedState(via *harness.Node) {
 	t := c.t
 	t.Helper()
@@ -331,7 +333,8 @@ func (c *upgradeCluster) checkSharedState(via *harness.Node) {
 	}
 }
 
-// wasRedisLate reports whether the machine has been too busy for exact numbers. Errors from Redis do not count as late.
+// wasRedisLate reports whether a call to Redis has ever timed out, because the machine has been too busy. The numbers
+// are not exact then. Errors from Redis do not count as late.
 func (c *upgradeCluster) wasRedisLate() bool {
 	for _, n := range c.nodes {
 		if !c.late && n.Metrics().Sum("gateway_limiter_redis_calls_total", `outcome="timeout"`) > 0 {

@@ -42,7 +42,7 @@ func workflowSteps(t *testing.T) []workflowStep {
 			}
 		}
 	}
-	if len(steps) < 20 {
+	if len(steps) < 20 { // far fewer than there are: the parsing has missed them
 		t.Fatalf("the workflows have only %d steps", len(steps))
 	}
 	return steps

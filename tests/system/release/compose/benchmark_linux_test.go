@@ -24,7 +24,8 @@ var (
 // leastGain is the smallest allowed ratio of GET requests per second with the pool to those without it.
 const leastGain = 1.7
 
-// BenchmarkStack compares the included nginx file with one that has no connection pool.
+// BenchmarkStack compares the included nginx file with one that has no connection pool. It fails if the pool gains less
+// than leastGain for GET requests.
 func BenchmarkStack(b *testing.B) {
 	requireDocker(b)
 	run := results.Begin(b, *resultsFile, "make bench-stack")

@@ -77,8 +77,8 @@ func (s *stack) testMembers(t *testing.T) {
 	})
 }
 
-// testRateLimit sends twice the burst from one client, which nginx spreads over the gateways. Together, they must admit
-// the burst once.
+// testRateLimit sends twice the burst of 30 from one client, which nginx spreads over the gateways. The limit gains
+// only one token an hour, so together they must admit the burst once.
 func (s *stack) testRateLimit(t *testing.T) {
 	load := harness.Load{URLs: []string{s.URL + "/api/public/x"}, Count: 2 * burst, Rate: 100}
 	scriptsBefore := s.countRedisScripts()
@@ -109,7 +109,7 @@ func (s *stack) testGRPC(t *testing.T) {
 	}
 }
 
-// testForgedHeaders sends headers that the gateways accept from nginx only.
+// testForgedHeaders sends headers that the gateways accept from nginx only. None may reach the upstream.
 func (s *stack) testForgedHeaders(t *testing.T) {
 	resp := harness.Request(t, "GET", s.URL+"/flaky/x", "",
 		"X-Original-URL", "/forged",

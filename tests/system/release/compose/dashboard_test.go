@@ -12,6 +12,7 @@ import (
 // upstreams fail. Redis does not come back.
 func (s *stack) testDashboard(t *testing.T) {
 	load := harness.Load{Rate: 60, Token: harness.Token(t, "ann")}
+	// These succeed, exceed a rate limit, are retried, and open a breaker.
 	for _, path := range []string{"/api/users/x", "/api/public/x", "/flaky/x?status=503", "/dead"} {
 		load.URLs = append(load.URLs, s.URL+path)
 	}
@@ -27,7 +28,7 @@ func (s *stack) testDashboard(t *testing.T) {
 		docker(t, "kill", s.containers("redis")[0])
 
 		panels, _ := harness.Dashboard(t, harness.Path("deploy/grafana/dashboards/gateway.json"))
-		if len(panels) < 30 {
+		if len(panels) < 30 { // the loop below must not be empty
 			t.Fatalf("the dashboard has %d panels, want at least 30", len(panels))
 		}
 		variables := strings.NewReplacer( // which Grafana would fill in
@@ -46,7 +47,7 @@ func (s *stack) testDashboard(t *testing.T) {
 		for what, query := range map[string]string{
 			"local limits":              `gateway_limiter_mode{mode="local"} == 1`,
 			"decisions without Redis":   `rate(gateway_limiter_decisions_total{source="local"}[10s]) > 0`,
-			"an open circuit breaker":   `gateway_breaker_state >= 2`,
+			"an open circuit breaker":   `gateway_breaker_state >= 2`, // 2 is half open, and 3 open
 			"retries":                   `rate(gateway_upstream_retries_total[30s]) > 0`,
 			"traces that were dropped":  `rate(gateway_trace_spans_dropped_total[30s]) > 0`,
 			"an alert":                  `ALERTS{alertname="GatewayRedisLost"}`,

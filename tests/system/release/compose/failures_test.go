@@ -65,7 +65,7 @@ func (s *stack) testOwnNetwork(t *testing.T) {
 func (s *stack) testNewAddress(t *testing.T) {
 	gateways := s.containers("gateway")
 	moved := gateways[0]
-	address := s.subnet + "100.1"
+	address := s.subnet + "100.1" // in the default network, far from those that Docker has assigned
 
 	docker(t, "network", "disconnect", s.project+"_balancer", moved)
 	docker(t, "network", "disconnect", s.project+"_default", moved)

@@ -24,7 +24,7 @@ func testBesideAnotherProject(t *testing.T) {
 	t.Cleanup(func() { docker(t, "network", "rm", network) })
 
 	// On each port that the stack uses, a Redis stands in for the other project's service, and counts connections.
-	ports := []string{"6379", "7946", "4318", "8080"}
+	ports := []string{"6379", "7946", "4318", "8080"} // Redis, gossip, traces and scrapes
 	other := docker(t, "run", "--detach", "--network", network,
 		"--network-alias", "redis", "--network-alias", "gateway", "--network-alias", "jaeger",
 		"--entrypoint", "sh", image("redis"), "-c",

@@ -20,7 +20,8 @@ const limitedRoute = `  - path: "/limited"
 // passAllVariables is the line of .env with which a change of that file concerns the gateways.
 const passAllVariables = "GATEWAY_ENV_FILE=.env\n"
 
-// testOwnFile starts a project whose config.yaml says nothing about Redis, the cluster, nginx or the admin port.
+// testOwnFile starts a project whose config.yaml says nothing about Redis, the cluster, nginx or the admin port. Its
+// three gateways must still form one cluster.
 func testOwnFile(t *testing.T) {
 	description, err := os.ReadFile("testdata/first-description.yaml")
 	if err != nil {

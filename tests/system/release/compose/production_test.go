@@ -252,6 +252,7 @@ func (o *operator) startSelling() {
 	routes = strings.ReplaceAll("plans:"+routes+moreRoutes, "${PUBLIC_UPSTREAM}", "http://web:8080")
 	o.follow(step{file: productionConfig, text: routes})
 
+	// One load at the start, and one now.
 	o.waitForMembers("have the routes", func(m harness.Member) bool { return m.Config.Loads == 2 })
 	o.logIn()
 }
@@ -259,7 +260,8 @@ func (o *operator) startSelling() {
 // logIn gives the user a JWT that is signed with the current secret.
 func (o *operator) logIn() { o.jwt = o.shell("gateway token ann --config /etc/gateway/config.yaml") }
 
-// withTraffic sends requests with an API key and with a JWT before, during and after a step.
+// withTraffic sends requests with an API key and with a JWT before, during and after a step. It adds those of the
+// customer that succeed to o.served, which the bill must match.
 func (o *operator) withTraffic(step func()) harness.Results {
 	o.t.Helper()
 	customer := harness.Load{
@@ -276,7 +278,7 @@ func (o *operator) withTraffic(step func()) harness.Results {
 		calls = during(o.t, customer, func() {
 			harness.Sleep(o.t.Context(), time.Second)
 			step()
-			harness.Sleep(o.t.Context(), 2*time.Second) // until nginx has looked up the gateways
+			harness.Sleep(o.t.Context(), 2*time.Second) // nginx remembers the addresses of the gateways for 1 s
 		})
 	}
 	if o.jwt == "" {

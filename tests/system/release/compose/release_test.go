@@ -59,7 +59,8 @@ func TestRelease(t *testing.T) {
 	})
 }
 
-// testInstallLine runs the Docker command of the installation guide, with this image instead of the published one.
+// testInstallLine runs the Docker command of the installation guide, with this image instead of the published one. The
+// container must respond to /health.
 func testInstallLine(t *testing.T, image string) {
 	t.Helper()
 	name := "installtest" + strconv.Itoa(os.Getpid())

@@ -14,7 +14,8 @@ import (
 const sellGuide = "docs/guides/sell-an-api.md"
 
 // testSellAnAPI does the tasks of the guide on three nodes, with the guide's file and commands. The customer Acme has
-// three API keys, which share one quota. The numbers are those of the guide.
+// three API keys, which share one quota. The numbers are those of the guide: the quota is 1,000 on the default plan,
+// 100,000 on pro, and unlimited on enterprise.
 func testSellAnAPI(t *testing.T) {
 	harness.Require(t, "commands of the guides", "curl", "jq")
 	seller := startSeller(t)
@@ -44,6 +45,7 @@ func testSellAnAPI(t *testing.T) {
 	seller.shell(seller.blocks("Upgrade a customer", 1)[0])
 	seller.waitForUsage(`"used":1,"limit":100000,`, acme...)
 
+	// The guide overrides the quota with 150,000, and then ends the override.
 	raise := seller.blocks("Raise a limit", 2)
 	setOverride, unsetOverride := raise[0], raise[1]
 	seller.shell(setOverride)

@@ -65,7 +65,8 @@ func (s *stack) waitForNginx() {
 }
 
 // newStack prepares a project without starting it. Projects that run at the same time need different names, and
-// different numbers from 0 to 2, which choose their subnets.
+// different numbers from 0 to 2, which choose their subnets. The project has the shipped files, as changed by
+// [stack.adaptCompose] and [stack.adaptConfig].
 func newStack(t testing.TB, name string, number int) *stack {
 	t.Helper()
 	s := &stack{t: t, dir: t.TempDir(), project: fmt.Sprint(name, os.Getpid()), subnet: freeSubnet(number)}
@@ -224,6 +225,9 @@ func freeSubnet(number int) string {
 }
 
 // adaptConfig sets rate limits that do not depend on time, and timeouts that are long enough for a busy machine.
+// /api/users/* needs a token and has 10 retries. /api/public/* admits one strict burst. It adds three routes:
+// /echo.Echo/* for gRPC, /flaky/* to the echo service without a token or a limit of its own, and /dead, whose upstream
+// is down.
 func (s *stack) adaptConfig() {
 	s.t.Helper()
 	s.replace("config.yaml",

@@ -101,10 +101,12 @@ image: {repository: registry.example/gateway, tag: "2.0.0"}
 		t.Errorf("got %d Secrets from the chart, want none", got)
 	}
 
+	// The chart derives redis.min_nodes from replicas.
 	expectYAML(t, "replicas", chart.deployments["gateway"].Spec.Replicas, "5")
 	expectYAML(t, "redis.min_nodes", chart.config(t).Redis.MinNodes, "5")
 }
 
+// With an autoscaler, the Deployment must have no number of its own, and redis.min_nodes follows minReplicas.
 func TestAutoscalerReplacesReplicas(t *testing.T) {
 	t.Parallel()
 
@@ -140,7 +142,7 @@ config:
 `)
 
 	secrets := strongSecrets()
-	secrets["REDIS_PASSWORD"] = secrets["ADMIN_TOKEN"]
+	secrets["REDIS_PASSWORD"] = secrets["ADMIN_TOKEN"] // any strong password, to go with the username
 	chart.checkConfig(t, secrets)
 
 	config := chart.configText(t)

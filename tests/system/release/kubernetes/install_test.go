@@ -52,7 +52,7 @@ func TestChartOfRelease(t *testing.T) {
 	if _, container := chart.pod(t); container.Image != want {
 		t.Errorf("got the image %s, want %s", container.Image, want)
 	}
-	expectYAML(t, "replicas", chart.deployments["gateway"].Spec.Replicas, "3")
+	expectYAML(t, "replicas", chart.deployments["gateway"].Spec.Replicas, "3") // the default in values.yaml
 	if chart.deployments["gateway-redis"] == nil {
 		t.Error("got no Redis")
 	}

@@ -162,7 +162,7 @@ config:
 	chart.checkConfig(t, chart.secret())
 	expectYAML(t, "the target port", chart.services["gateway-admin"].Spec.Ports[0].TargetPort, "admin")
 
-	// The admin port answers other names with 421.
+	// The admin port answers other names with 421. The chart adds the names of the Service to the user's.
 	for _, host := range []string{"admin.example.com", "gateway-admin", "gateway-admin.gateway.svc.cluster.local"} {
 		if !strings.Contains(chart.configText(t), "- "+host+"\n") {
 			t.Errorf("admin.allowed_hosts lacks %s:\n%s", host, chart.configText(t))

@@ -20,6 +20,7 @@ func TestSelectorsMatchPods(t *testing.T) {
 	chart := renderGatewayOnly(t)
 	template, _ := chart.pod(t)
 	spreads := template.Spec.TopologySpreadConstraints
+	// Services for requests and gossip, policies for these and for metrics, and spreads over hosts and zones.
 	if len(chart.services) != 2 || len(chart.policies) != 2 || len(spreads) != 2 {
 		t.Errorf("got %d Services, %d policies and %d spreads, want two of each",
 			len(chart.services), len(chart.policies), len(spreads))
@@ -146,6 +147,7 @@ func TestNetworkPolicies(t *testing.T) {
 	slices.Sort(got)
 
 	want := []string{
+		// The default of networkPolicy.metricsFrom.
 		"admin/TCP from pods app.kubernetes.io/name=prometheus in namespaces kubernetes.io/metadata.name=monitoring",
 		"gossip/TCP from pods app.kubernetes.io/name=gateway",
 		"http/TCP from anywhere",

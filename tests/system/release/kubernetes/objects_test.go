@@ -40,8 +40,8 @@ type podMonitor struct {
 	Spec map[string]any `json:"spec"`
 }
 
-// renderGatewayOnly renders the chart with an autoscaler and without its own Redis, so that all objects belong to the
-// gateway.
+// renderGatewayOnly renders the chart with an autoscaler for 3 to 10 pods, and with an external Redis at redis:6379, so
+// that all objects belong to the gateway.
 func renderGatewayOnly(t *testing.T) *objects {
 	t.Helper()
 	return render(t, `

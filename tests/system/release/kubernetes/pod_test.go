@@ -18,7 +18,7 @@ func TestPodHasMinimalRights(t *testing.T) {
 		t.Fatal("want security contexts on pod and container")
 	}
 
-	const imageUser = "65532"
+	const imageUser = "65532" // USER in deploy/Dockerfile
 	expectYAML(t, "runAsNonRoot", pod.SecurityContext.RunAsNonRoot, "true")
 	expectYAML(t, "runAsUser", pod.SecurityContext.RunAsUser, imageUser)
 	expectYAML(t, "runAsGroup", pod.SecurityContext.RunAsGroup, imageUser)

@@ -33,7 +33,8 @@ func renderFiles(files ...string) (*objects, error) {
 	return renderChart(all)
 }
 
-// render returns the objects of the chart with the texts of some values files. Later files override earlier ones.
+// render returns the objects of the chart with the texts of some values files. Later files override earlier ones. The
+// release and its namespace are both called gateway.
 func render(t *testing.T, files ...string) *objects {
 	t.Helper()
 	chart, err := renderFiles(files...)
@@ -257,6 +258,7 @@ func (o *objects) checkPorts(t *testing.T) {
 	}
 }
 
+// The expected values are those of platformValues, merged with the defaults in values.yaml.
 func TestValuesReachPods(t *testing.T) {
 	t.Parallel()
 
@@ -295,7 +297,7 @@ func TestValuesReachPods(t *testing.T) {
   labelSelector: {matchLabels: {team: shop}}
 `)
 	expectYAML(t, "envFrom", container.EnvFrom, `[{secretRef: {name: gateway}}, {secretRef: {name: shop}}]`)
-	expectYAML(t, "resources.limits without cpu", container.Resources.Limits, `{memory: 1Gi}`)
+	expectYAML(t, "resources.limits without cpu", container.Resources.Limits, `{memory: 1Gi}`) // the chart's default
 
 	expectYAML(t, "podLabels", template.Labels["sidecar.istio.io/inject"], `"false"`)
 	expectYAML(t, "podAnnotations", template.Annotations["example.com/port"], `"9901"`)
@@ -318,6 +320,7 @@ type: ClusterIP
 ports: [{name: http, port: 80, targetPort: http, appProtocol: http}]
 `)
 
+	// With TLS, the main port of the Service becomes 443, and port 80 leads to server.http_port.
 	withTLS := renderSpec(tlsValues(t), `config: {server: {http_port: 8081}}`)
 	expectYAML(t, "with TLS", withTLS.Ports, `
 - {name: https, port: 443, targetPort: http, appProtocol: https}

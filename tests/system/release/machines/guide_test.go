@@ -76,7 +76,7 @@ func TestThreeMachines(t *testing.T) {
 
 	// Ann uses up the rest. A gateway may report its requests of the outage only after that, so they can be extra.
 	admitted := beforeFailover + duringFailover
-	for admitted < 2*quota && cluster.get(third, "ann").Status == http.StatusOK {
+	for admitted < 2*quota && cluster.get(third, "ann").Status == http.StatusOK { // the bound only ends the loop
 		admitted++
 	}
 	if admitted < quota || admitted > quota+duringFailover {
@@ -128,8 +128,8 @@ func requireGuide(t *testing.T) {
 		"envsubst", "openssl", "curl")
 }
 
-// deploy follows the guide, and returns when the three machines form a cluster. config has pairs of an old and a new
-// text in config.yaml.
+// deploy follows the guide, and returns when the three machines form a cluster. Each user has a quota named daily,
+// which it changes to 180 a month. config has pairs of an old and a new text in config.yaml.
 func deploy(t *testing.T, config ...string) *deployment {
 	t.Helper()
 

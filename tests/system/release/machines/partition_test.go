@@ -27,7 +27,8 @@ func TestCutOffMasterStopsWriting(t *testing.T) {
 		t.Errorf("got %q, want the 3 seconds of the guide", got)
 	}
 
-	// The master's side of a partition: it refuses writes for as long as its replicas are silent.
+	// The master's side of a partition: it refuses writes while no replica has answered for 3 s, because redis.conf has
+	// min-replicas-to-write 1.
 	signalRedis(t, replicas, syscall.SIGSTOP)
 	cutAt := time.Now()
 	waitForWriteReply(t, master, "NOREPLICAS")
