@@ -55,8 +55,8 @@ func TestRandomFaults(t *testing.T) {
 					}
 				}
 
-				// Half of the steps follow at once, such as a crash right after an answer. A few pauses are long enough
-				// for the failure detector.
+				// Half of the steps follow at once, such as a crash right after an answer. During a pause, callers use
+				// the limits. A few pauses are long, so some faults outlast the 5 to 12 s of failure detection.
 				pausesMS := []time.Duration{0, 0, 0, 0, 0, 50, 200, 500, 1000, 4000}
 				if pause := pausesMS[random.IntN(10)]; pause > 0 {
 					c.observe()
@@ -129,10 +129,10 @@ func TestChangesOnAnIsolatedNodeThatRestarts(t *testing.T) {
 	g1 := c.nodes[0]
 	g2 := c.nodes[1]
 	g3 := c.nodes[2]
-	c.insist(g1, c.addKey, c.addKey, c.addKey)
+	c.insist(g1, c.addKey, c.addKey, c.addKey) // to be deleted later; deleteKey spares the newest
 	c.settle()
 
-	// g3 reaches nobody, so it cannot make these changes durable before it stops.
+	// g3 reaches nobody, so it cannot make these changes durable before it stops. It may refuse them, or answer 202.
 	heal := c.cut(g3, g1, g2, c.redis)
 	c.deleteKey(g3)
 	c.revoke(g3)
@@ -143,7 +143,7 @@ func TestChangesOnAnIsolatedNodeThatRestarts(t *testing.T) {
 	c.start(g3)
 	c.settle()
 
-	// Now only Redis can keep the deletion.
+	// g3 reaches only Redis, acknowledges a deletion, and crashes. The other nodes must learn of it from Redis.
 	heal = c.cut(g3, g1, g2)
 	c.insist(g3, func(m *machine) bool { return c.addKey(m) && c.deleteKey(m) })
 	c.stop(syscall.SIGKILL, g3)

@@ -56,6 +56,9 @@ type cluster struct {
 
 // startCluster returns three nodes that are ready, and makes the test parallel. From then on, the checkers judge every
 // event by the rules of the package comment, so a test needs no assertions of its own.
+//
+// The nodes keep keys, revocations, blocks and overrides in a Redis whose data survives a crash. Each caller has a
+// quota of 30, a burst of 30, or 6 permits, and no token is refilled during a test; see [sections].
 func startCluster(t *testing.T) *cluster {
 	if *binary == "" {
 		t.Skip("make test-chaos runs this test")

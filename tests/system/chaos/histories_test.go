@@ -18,6 +18,10 @@ func TestChecker(t *testing.T) {
 	// Each history begins with the nodes g1 and g2 running. A line is an [event]: actor, action, subject, HTTP status
 	// and version. "g2 sees token-1 200" is a request with that token which g2 accepts. "test settled" says that all
 	// faults are over, and that the nodes have had time to converge.
+	//
+	// A change is acknowledged with 200 or 201. With 202 it is not durable, and 0 means no response. A request gets 401
+	// for a revoked or unknown credential, and 403 for a block or a missing scope. The version of a page is 0 before
+	// its purge, and 1 after it. That of an override is the caller's rate: 2000 (overriddenRate), or 1000 without it.
 	tests := []struct {
 		name    string
 		history string
@@ -61,7 +65,7 @@ func TestChecker(t *testing.T) {
 				g1 sees token-1 401
 				g2 sees token-1 200
 				test settled`,
-			want: "but",
+			want: "but", // as in "g2 sees ... after the last fault, but g1 sees ..."
 		},
 		{
 			name: "503 must end after the last fault",

@@ -7,7 +7,8 @@ import (
 )
 
 // The checker of limits must find each broken rule from 6 to 10 of the package comment, and raise no false alarm. There
-// are three nodes, the quota and the burst are 30, and there are 6 permits.
+// are three nodes, the quota and the burst are 30, and there are 6 permits. The share of a node without Redis is
+// one request of the quota (a third of 5 %, rounded up), a third of what is left of the burst, or 2 permits.
 func TestLimitChecker(t *testing.T) {
 	const (
 		usedUp = "tokens are used"
@@ -89,6 +90,8 @@ func TestLimitChecker(t *testing.T) {
 			want: share,
 		},
 		{
+			// A third of the 27 tokens left would be 9. But g1 may have leased up to 7 with its first request, and
+			// used 2 of them. So it may admit 13: those 5, and a third of the other 22, rounded up.
 			name: "a node alone may use its lease besides its share",
 			history: `
 				1x g1 decides rate redis admitted
@@ -97,6 +100,7 @@ func TestLimitChecker(t *testing.T) {
 				10x g1 decides rate local admitted`,
 		},
 		{
+			// One more than the 13 of the case above.
 			name: "a lease adds only a few tokens to the share",
 			history: `
 				1x g1 decides rate redis admitted
@@ -136,6 +140,7 @@ func TestLimitChecker(t *testing.T) {
 			want: share,
 		},
 		{
+			// Redis may have charged the rejected request, so the share is 2 instead of 1.
 			name: "a pending refund adds only one token to the share",
 			history: `
 				1x g1 decides quota local admitted
@@ -145,6 +150,7 @@ func TestLimitChecker(t *testing.T) {
 			want: share,
 		},
 		{
+			// 11 tokens are used, and the lease with them. A third of the other 19 is 7, rounded up.
 			name: "the share of a second outage is a third of what is left",
 			history: `
 				1x g1 decides rate redis admitted
@@ -197,6 +203,7 @@ func TestLimitChecker(t *testing.T) {
 				30x g2 decides quota redis admitted`,
 		},
 		{
+			// A share only binds a node that cannot reach Redis.
 			name: "a failover ends the outage",
 			history: `
 				redis lags
@@ -263,6 +270,7 @@ func TestLimitChecker(t *testing.T) {
 			want: "not used up",
 		},
 		{
+			// Retry-After must be 5 s. 470,195 s are more than five days.
 			name: "a used-up share must not make the caller wait for days",
 			history: `
 				redis stops

@@ -134,7 +134,8 @@ func (c *cluster) useLimits(duration time.Duration) {
 	}
 }
 
-// exhaust sends requests of a caller to each node until it rejects one. It gives up when no rule could allow more.
+// exhaust sends requests of a caller to each node until it rejects one. It gives up when no rule could allow more. The
+// checker judges each decision, and an admitted request keeps its permit.
 func (c *cluster) exhaust(who *caller, nodes ...*machine) {
 	for _, m := range nodes {
 		for range 2 * tokens {
@@ -174,7 +175,8 @@ func TestLimitsThroughAnOutageAndALossOfData(t *testing.T) {
 	c.request(g1, begun)
 	c.request(g1, rate)
 
-	// Without Redis, each node may admit only its share.
+	// Without Redis, each node may admit only its share: 2 of the 6 permits, one request of a quota of 30, and of the
+	// rate its lease and a third of what else is left.
 	c.stop(syscall.SIGKILL, c.redis)
 	for _, who := range []*caller{parallel, usedUp, begun, rate} {
 		c.exhaust(who, c.nodes...)

@@ -21,10 +21,10 @@ type race struct {
 type redisInRace int
 
 const (
-	redisShared redisInRace = iota
-	redisCutOff
-	redisEmptied // between the changes, so both can be durable although neither node knows of the other
-	redisReturns // the second node reaches it again just before its change, so it has not caught up by itself
+	redisShared  redisInRace = iota // both nodes reach it
+	redisCutOff                     // the second node does not reach it
+	redisEmptied                    // between the changes, so both can be durable unknown to each other
+	redisReturns                    // the second node reaches it only just before its change, and has not caught up
 )
 
 // racedKey is the key of a race.
@@ -210,6 +210,7 @@ func TestChangesToOneKeyInAPartition(t *testing.T) {
 	races := []race{
 		{first: g1, second: g3, changes: [2]keyChange{c.narrowScope, c.changeTeam}, redis: redisCutOff},
 		{first: g1, second: g3, changes: [2]keyChange{c.expire, c.removeRole}, redis: redisCutOff},
+		// A rotation needs Redis, so here Redis loses the first change instead of being cut off.
 		{first: g1, second: g3, changes: [2]keyChange{c.rotate, c.rotateWithOverlap}, redis: redisEmptied},
 		{first: g1, second: g3, changes: [2]keyChange{c.rotate, c.rotate}, redis: redisEmptied},
 	}

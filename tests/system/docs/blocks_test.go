@@ -106,6 +106,8 @@ b
 	}
 }
 
+// Empty lines and the amount of white space do not matter. On a page, "…" stands for any text within its line, or for
+// any number of lines, even none, if it stands alone.
 func TestOutputMatches(t *testing.T) {
 	t.Parallel()
 

@@ -102,7 +102,7 @@ func TestDocumentationLinks(t *testing.T) {
 		}
 	}
 
-	if checked < 30 {
+	if checked < 30 { // far fewer than the documentation has
 		t.Errorf("found only %d links, so the pattern for links is broken", checked)
 	}
 }

@@ -52,7 +52,7 @@ func TestMiddlewareGuide(t *testing.T) {
 		t.Errorf("the guide does not show what its requests print:\n%s", output)
 	}
 
-	// A second header must not get past the middleware of the guide.
+	// The middleware of the guide checks X-Tenant. A second such header must not get past it.
 	const twoTenants = "GET /orders/1 HTTP/1.1\r\nHost: a\r\nX-Tenant: acme\r\nX-Tenant: forged\r\n\r\n"
 	resp := harness.RequestRaw(t, gateway, twoTenants)
 	if !strings.Contains(resp.Body, `"X-Tenant":["acme"]`) {
@@ -96,7 +96,7 @@ func TestMiddlewareInsideTheRepository(t *testing.T) {
 	}
 
 	check := fmt.Sprintf("go run -overlay %q ./cmd/gateway check %q", dir+"/overlay.json", dir+"/config.yaml")
-	runScript(t, clone, check)
+	runScript(t, clone, check) // fails the test unless the command succeeds
 }
 
 // runScript returns the output of commands that must succeed. Their background jobs run until the test ends.

@@ -43,8 +43,9 @@ const (
 
 var missedThreshold = regexp.MustCompile(`(?m)^✗ (.*?[<>=]+)`)
 
-// runScript returns the thresholds that the script misses, without their values, and its output. No test
-// sends more requests than a script may have in flight, so that a busy machine offers the whole load.
+// runScript returns the thresholds that the script misses, without their values, and its output. It fails the test
+// unless the exit code agrees with them. Only the tests of dropped requests send more than a script may have in flight,
+// so that a busy machine offers the whole load.
 func runScript(t *testing.T, script, gateway string, env ...string) (missed []string, output string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "node", "k6stub.mjs", script)
@@ -113,6 +114,8 @@ func TestThresholdsFailOnlyIfTheGatewayMisbehaves(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "k6 scripts", "node")
 
+	// steadyScript offers SHARE times 1,000 requests a second, so a short run has 150. clusterScript offers three times
+	// each rate: 150 requests of a user, who may send 30 + 50, and 300 of an address, which may send 50 + 100.
 	short := []string{"DURATION=300ms", "SHARE=0.5", noLatencyLimit}
 	throughput := append([]string{"PROFILE=throughput"}, short...)
 	flood := []string{"SECONDS=1", "USER_RPS=50", "USER_BURST=30", "IP_RPS=100", "IP_BURST=50"}
@@ -159,6 +162,7 @@ func TestThresholdsFailOnlyIfTheGatewayMisbehaves(t *testing.T) {
 			wantMissed: []string{latency},
 		},
 		{
+			// 5,000 requests are due within 5 ms, and 400 can be in flight (maxVUs is 200 for each route).
 			name:       "more load than k6 can offer",
 			script:     steadyScript,
 			env:        []string{"DURATION=5ms", "SHARE=1000", noLatencyLimit},
@@ -234,6 +238,7 @@ func TestThresholdsFailOnlyIfTheGatewayMisbehaves(t *testing.T) {
 			wantMissed: []string{retryAfterCheck},
 		},
 		{
+			// 6,000 requests are due within 10 ms, and 1,000 can be in flight (maxVUs is 500 for each limit).
 			name:       "more load than k6 can offer",
 			script:     clusterScript,
 			env:        []string{"SECONDS=0.01", "USER_RPS=100000", "IP_RPS=100000"},
@@ -315,6 +320,8 @@ var longTimeouts = strings.NewReplacer(
 	"\n    timeout_ms: 3000", "\n    timeout_ms: 600000\n    retry: {attempts: 5}",
 )
 
+// The steady script passes against three real nodes with config.yaml. It signs its tokens with that file's default
+// secret.
 func TestSteadyLoadPassesOnTheShippedConfig(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "k6 scripts", "node")
@@ -336,7 +343,7 @@ func TestSteadyLoadPassesOnTheShippedConfig(t *testing.T) {
 	harness.WaitForMembers(t, nodes)
 	gateway := balance(t, nodes)
 
-	env := []string{"DURATION=300ms", "SHARE=0.1", noLatencyLimit} // fewer requests than the limits allow at once
+	env := []string{"DURATION=300ms", "SHARE=0.1", noLatencyLimit} // 30 requests; the smallest burst is 150
 	if missed, output := runScript(t, steadyScript, gateway, env...); len(missed) > 0 {
 		t.Errorf("missed %q, want none:\n%s", missed, output)
 	}

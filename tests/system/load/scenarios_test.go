@@ -77,6 +77,8 @@ func TestScenariosHaveTheLimitsOfTheShippedConfig(t *testing.T) {
 	}
 }
 
+// tests/load.js promises 70 % of every limit. The global limit has no target of its own, so the number of users must
+// make the sum fit: 70 % of 8 users with 100 a second and of one address with 200 is 700 of 1,000.
 func TestSteadyLoadIs70PercentOfTheGlobalLimit(t *testing.T) {
 	t.Parallel()
 

@@ -79,7 +79,7 @@ type crowd struct {
 	isOne    bool          // all requests come from one address
 }
 
-// send sends the crowd's requests until the test ends.
+// send sends the crowd's requests in the background until the test ends, by default from 100 addresses in turn.
 func (c *cluster) send(clients crowd) {
 	client := &http.Client{Transport: &http.Transport{}}
 

@@ -20,7 +20,8 @@ const (
 	pollInterval = 2 * time.Second
 )
 
-// waitFor waits until the status has all parts, and logs how long that has taken.
+// waitFor waits until the status of the first node has all parts, and logs how long that has taken. It ends the test
+// if that does not happen within three minutes.
 func (c *cluster) waitFor(parts ...string) {
 	c.t.Helper()
 	start := time.Now()
@@ -65,6 +66,9 @@ func cutOff(w http.ResponseWriter, _ *http.Request) {
 }
 
 // The status names an upstream that fails its clients, and is ok again when the upstream works.
+//
+// Clients count as giving up if they leave after 1.5 s or more (minPatience). They are reported after 30 s, if at least
+// ten a minute do so. Here they leave after 5 s, long before the default timeout_ms of 2 minutes would give them a 504.
 func TestStatusTellsWhatClientsGet(t *testing.T) {
 	requireBinary(t)
 	t.Parallel()
@@ -84,7 +88,7 @@ func TestStatusTellsWhatClientsGet(t *testing.T) {
 		},
 		{
 			name:    "the answer comes too late",
-			fault:   answerAfter(7 * time.Second),
+			fault:   answerAfter(7 * time.Second), // 2 s after the client has left
 			clients: crowd{path: "/a", rate: 6, patience: 5 * time.Second},
 			want:    givingUp,
 		},
@@ -117,6 +121,7 @@ routes:
 	}
 }
 
+// Nodes that cannot load the keys of a JWT issuer are degraded even without requests. They recover without a restart.
 func TestIssuerWithoutKeysDegradesTheStatus(t *testing.T) {
 	requireBinary(t)
 	t.Parallel()
@@ -160,7 +165,7 @@ routes:
 	}
 	isAboveOneSecond := func() bool {
 		c.nodes[0].AdminRequest("GET", "/cluster", "").JSON(t, &view)
-		return view.Routes[0].MeanMS > 1000
+		return view.Routes[0].MeanMS > 1000 // two of three clients wait almost 2 s, and the third is rejected at once
 	}
 	if !harness.Poll(patience, pollInterval, isAboveOneSecond) {
 		t.Errorf("the mean is %g ms, although two of three clients wait for almost 2 s", view.Routes[0].MeanMS)
@@ -179,6 +184,9 @@ routes:
     respond: {}
     rate_limit: {rps: 100, key_by: global}
 `})
+
+	// Nodes tell servers apart by the last two values of a nonce in Redis, which changes every 5 s (nonceTTL). So 15 s
+	// are enough for a false alarm to show.
 	c.staysOK(15 * time.Second)
 
 	// The address moves to a new server. One node restarts, while the others keep their connections to the old one.
@@ -187,7 +195,7 @@ routes:
 	c.nodes[2] = harness.StartProgram(t, *binary, c.nodes[2].File)
 	c.waitFor("degraded", "the nodes count in 2 different Redis servers")
 
-	old.Stop()
+	old.Stop() // now the other two nodes connect again, and reach the new server
 	c.waitFor("ok: 3 nodes")
 }
 
@@ -199,7 +207,8 @@ func startDelayedUpstream(t *testing.T, delayMS int) string {
 	return upstream.URL
 }
 
-// Upstreams with weights may be different providers, so one that is slower than the others is no fault.
+// Upstreams with weights may be different providers, so one that is slower than the others is no fault. Without
+// the weights, the third would count as slow: it takes more than 4 times as long as the others (slowFactor).
 func TestSlowUpstreamWithWeightsRaisesNoAlarm(t *testing.T) {
 	requireBinary(t)
 	t.Parallel()
@@ -214,10 +223,11 @@ routes:
 
 	c.send(crowd{path: "/a", rate: 20})
 
-	c.staysOK(75 * time.Second)
+	c.staysOK(75 * time.Second) // more than twice slowAfter, the 30 s after which a slow backend is reported
 }
 
-// Upstreams without weights are replicas, so the status names one that is much slower than the others.
+// Upstreams without weights are replicas, so the status names one that is much slower than the others. That means
+// at least 4 times as slow (slowFactor) as two others (minOthers), for 30 s (slowAfter).
 func TestSlowUpstreamWithoutWeightsDegradesTheStatus(t *testing.T) {
 	requireBinary(t)
 	t.Parallel()
@@ -232,9 +242,10 @@ routes:
 
 	c.send(crowd{path: "/a", rate: 20})
 
-	c.waitFor("degraded", "and the others")
+	c.waitFor("degraded", "and the others") // as in "takes 800 ms, and the others 100 ms"
 }
 
+// The status gets a note, but stays ok, if at least five requests and more than half of all match no route.
 func TestReloadThatRemovesABusyRouteGetsANote(t *testing.T) {
 	requireBinary(t)
 	t.Parallel()
@@ -244,7 +255,7 @@ routes:
     respond: {}
 `})
 
-	// The few requests of a scanner match no route either, but are not worth a note.
+	// A scanner's requests match no route either. In 10 s there are more than five, but they are only one in seven.
 	c.send(crowd{path: "/a", rate: 6})
 	c.send(crowd{path: "/wp-login.php", rate: 1})
 	time.Sleep(10 * time.Second)
@@ -252,6 +263,7 @@ routes:
 		t.Errorf("beside a scanner: got %s, want no note", got)
 	}
 
+	// A reload renames the route, so now no request matches.
 	for _, node := range c.nodes {
 		config, err := os.ReadFile(node.File)
 		if err != nil {
@@ -263,6 +275,9 @@ routes:
 }
 
 // Many of these clients leave, or wait for long, but the upstreams work. They are restarted one by one halfway through.
+//
+// A route is degraded if, for 30 s, nine clients give up for each one that gets an answer. Only those count that leave
+// after 1.5 s or more (minPatience), before their response begins.
 func TestHealthyTrafficRaisesNoAlarm(t *testing.T) {
 	requireBinary(t)
 	t.Parallel()
@@ -273,11 +288,17 @@ func TestHealthyTrafficRaisesNoAlarm(t *testing.T) {
 		{path: "/ordinary?delay_ms=10", rate: 30},
 		{path: "/download?size=1000000", rate: 1},
 		{path: "/long-poll?delay_ms=20000", rate: 1},
+		// These clients leave a stream that has begun.
 		{path: "/events?sse=1000&every_ms=1000", rate: 1, patience: 10 * time.Second},
+		// All leave, but before 1.5 s.
 		{path: "/type-ahead?delay_ms=2000", rate: 10, patience: 800 * time.Millisecond},
+		// One in ten gives up. The others get the upstream's 404, which counts as an answer.
 		{path: "/lookup?status=404&delay_ms=3000", rate: 5, patience: 2 * time.Second, leaving: 1},
+		// Three in ten give up, and for the first 20 s nobody has an answer yet.
 		{path: "/report?delay_ms=20000", rate: 3, patience: 5 * time.Second, leaving: 3},
+		// All give up, but one caller who does so several times in a row counts once.
 		{path: "/stranger?delay_ms=20000", rate: 5, patience: 3 * time.Second, isOne: true},
+		// All leave, which is expected on a route without a timeout.
 		{path: "/unanswered?delay_ms=60000", rate: 2, patience: 5 * time.Second},
 	}
 	routes := "routes:"
@@ -300,7 +321,7 @@ func TestHealthyTrafficRaisesNoAlarm(t *testing.T) {
 	for _, clients := range crowds {
 		c.send(clients)
 	}
-	c.staysOK(max(*duration/2, time.Minute))
+	c.staysOK(max(*duration/2, time.Minute)) // at least twice the 30 s that an alarm takes
 
 	for _, upstream := range upstreams {
 		upstream.Stop()

@@ -226,7 +226,7 @@ func TestExactBucketExceedsTheRateOnlyByItsBurst(t *testing.T) {
 	const rate, burst = 200, 50
 	bucket := newBucket(rate, burst)
 
-	// Two phases of overload, with a pause in which the bucket fills up.
+	// Two phases of overload, at 7 and at 50 times the rate. In the pause from 1.4 to 3 s, the bucket fills up.
 	sent := append(
 		series{count: 2000, gap: 700 * time.Microsecond}.times(),
 		series{count: 9000, gap: 100 * time.Microsecond, from: 3 * time.Second}.times()...,
@@ -238,7 +238,7 @@ func TestExactBucketExceedsTheRateOnlyByItsBurst(t *testing.T) {
 		}
 	}
 
-	if got := excessOfAnyWindow(admitted, rate); got < burst-1 || got > burst+.001 {
+	if got := excessOfAnyWindow(admitted, rate); got < burst-1 || got > burst+.001 { // .001 is for rounding
 		t.Errorf("a window has %v beyond the rate, want the burst of %d", got, burst)
 	}
 	if got := excessOfSecond(admitted, rate); got > burst+.001 {

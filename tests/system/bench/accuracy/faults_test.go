@@ -57,7 +57,7 @@ func (bed *testbed) addRejection(path, caller, code string, wantRetryAfter inter
 // loseRedis kills Redis, and returns when all nodes have noticed it.
 func (bed *testbed) loseRedis(path string) {
 	bed.Redis.Stop()
-	bed.send(10*size, path, "somebody else", allNodes...)
+	bed.send(10*size, path, "somebody else", allNodes...) // a node gives up after 5 failed calls (FailuresToOpen)
 	waitForLocalLimits(bed.Cluster)
 }
 
@@ -180,7 +180,8 @@ func stickyCallers(bed *testbed) {
 	end, _ := bed.stream()
 	defer close(end)
 
-	// For 45 s, each caller sends in its own rhythm.
+	// For 45 s, each caller sends in its own rhythm. That is more than stickyTime, the 40 s after which a node may
+	// admit the whole rate of a caller who has used no other node.
 	const tick = time.Second / 4
 	start := time.Now()
 	for at := time.Duration(0); at < 45*time.Second; at += tick {

@@ -514,6 +514,7 @@ routes:
 				}
 
 				took := time.Since(start).Seconds()
+				// The permits of a killed node expire after 15 s.
 				bed.addRow("all 4 permits are free after, s", took, within(0, 16), "%.1f", took)
 				for _, resp := range open {
 					_ = resp.Body.Close()

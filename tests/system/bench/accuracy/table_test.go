@@ -156,6 +156,7 @@ func (t *table) String() string {
 
 // fiveSeconds returns a made-up run with these bounds, for a limit with a rate and a burst of 1,000. It has sent 5,001
 // requests, one each millisecond, and all got a 200. The test adds what was observed at the upstream and on the nodes.
+// The table calls it "a scenario", and describes its load as 3,000 a second, spread evenly over the nodes.
 func fiveSeconds(bounds ...bound) *run {
 	r := &run{
 		scenario: scenario{name: "a scenario", loads: overload(sharedBucket()), duration: 5 * second, bounds: bounds},
@@ -220,7 +221,7 @@ func TestMetricThatCannotBeMeasuredIsInvalid(t *testing.T) {
 
 func TestOneServerErrorIsAMiss(t *testing.T) {
 	run := fiveSeconds(serverErrors())
-	run.results[0][7].Status = 503
+	run.results[0][7].Status = 503 // any one of the 5,001
 
 	checkVerdict(t, run, missed)
 }
@@ -266,7 +267,7 @@ func TestNoWindowMayExceedBurstAndRate(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			run := fiveSeconds(anyWindow(atMost(1)))
+			run := fiveSeconds(anyWindow(atMost(1))) // the excess over the rate may be one burst
 			run.results[0] = nil
 			for _, at := range test.answered {
 				sent := run.start.Add(at - test.took)
@@ -281,7 +282,7 @@ func TestNoWindowMayExceedBurstAndRate(t *testing.T) {
 // A run proves nothing if its load did not reach the gateways. Of its 5,001 requests, 2 % (100) may be sent late, and
 // 1 % (50) may get no valid response.
 func TestRunIsInvalidWithoutItsLoad(t *testing.T) {
-	sendLate := func(r *harness.Result) { r.Late = time.Second }
+	sendLate := func(r *harness.Result) { r.Late = time.Second } // more than maxLate, which is 200 ms
 	loseResponse := func(r *harness.Result) { r.Status = 0 }
 	missRoute := func(r *harness.Result) { r.Status = 404 }
 	tests := []struct {
@@ -298,7 +299,7 @@ func TestRunIsInvalidWithoutItsLoad(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			run := fiveSeconds(serverErrors())
+			run := fiveSeconds(serverErrors()) // a bound that holds in every case, as there is no 5xx
 			for i := range test.requests {
 				test.change(&run.results[0][i])
 			}
@@ -309,7 +310,8 @@ func TestRunIsInvalidWithoutItsLoad(t *testing.T) {
 }
 
 // Only 0.1 % of the limit checks may be slow, but the machine can be to blame: twice the share of its timers that were
-// late is subtracted. Here 5 of 1,000 checks on two nodes are slow, which is 0.5 %.
+// late is subtracted. Here 5 of 1,000 checks on two nodes are slow, which is 0.5 %. A check is slow if it takes more
+// than 0.052 s: the Redis timeout of 50 ms, and 2 ms for the scheduler.
 func TestLateTimersExcuseSlowChecks(t *testing.T) {
 	fastNode := harness.ParseMetrics(`gateway_limiter_check_duration_seconds_bucket{le="0.052"} 600
 gateway_limiter_check_duration_seconds_count{} 600
@@ -324,7 +326,7 @@ gateway_limiter_check_duration_seconds_count{} 400
 			run := fiveSeconds(slowChecks(begin, end))
 			run.lateTimers = lateTimers
 			run.moments = map[string]moment{
-				begin: {nodes: []harness.Samples{nil, nil}},
+				begin: {nodes: []harness.Samples{nil, nil}}, // no checks yet
 				end:   {nodes: []harness.Samples{fastNode, slowNode}},
 			}
 
@@ -332,8 +334,8 @@ gateway_limiter_check_duration_seconds_count{} 400
 		})
 	}
 	f("no timer is late", 0, missed)
-	f("late timers explain all slow checks", .0025, holds)
-	f("above 1 %, the machine is too busy to judge", .02, invalid)
+	f("late timers explain all slow checks", .0025, holds)         // 0.5 % - 2 · 0.25 % = 0
+	f("above 1 %, the machine is too busy to judge", .02, invalid) // maxLateTimers; nothing is subtracted then
 }
 
 // The return of Redis can only be judged if every node took part in it, so each node's counter of switches to Redis
@@ -357,7 +359,7 @@ func TestExcessWhenUpNeedsEveryNode(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			run := fiveSeconds(excessWhenUp(atMost(.4)))
+			run := fiveSeconds(excessWhenUp(atMost(.4))) // nothing is admitted, so the excess is 0 and within any bound
 			run.moments = map[string]moment{redisUp: momentWith(test.atReturn), end: momentWith(test.atEnd)}
 
 			checkVerdict(t, run, test.want)

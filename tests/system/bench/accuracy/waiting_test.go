@@ -268,6 +268,7 @@ func permitQueueOfKilledNode(bed *testbed) {
 	time.Sleep(2 * time.Second)
 	bed.Nodes[nodeC].Kill()
 	all.Wait()
+	// In a limit with a queue, the permits of a killed node expire after 3 s.
 	bed.addRow("longest pause, s", longest.Seconds(), within(0, 5), "%.1f", longest.Seconds())
 
 	// What the killed node has left in Redis must expire.

@@ -44,7 +44,7 @@ routes:
 	before := cluster.Addrs()
 
 	cluster.RestartNode(1)
-	cluster.StartNode(2)
+	cluster.StartNode(2) // the third node, which was configured but has not run yet
 	cluster.WaitUntilHealthy()
 
 	after := cluster.Addrs()
@@ -58,6 +58,7 @@ routes:
 
 func TestConfigWithEverythingOnIsValid(t *testing.T) {
 	t.Parallel()
+	// The configuration is only parsed, so its addresses and ports are arbitrary.
 	env := &Env{Upstream: "127.0.0.1:1003", Redis: &harness.Redis{Addr: "127.0.0.1:1002"}}
 	tests := []struct {
 		name      string

@@ -34,7 +34,7 @@ func TestLoadSendsAllRequestsToTheirServers(t *testing.T) {
 	f := func(name string, rate float64) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
-			large := strings.Repeat("x", 20_000) // arrives in several reads
+			large := strings.Repeat("x", 20_000) // arrives in several reads, as the buffer begins with 4 KiB
 			firstAddr, firstCount := startServer(t, func(w http.ResponseWriter, r *http.Request) {
 				if r.URL.Path != "/0" {
 					t.Errorf("the first server got a request for %s, want /0", r.URL.Path)
@@ -94,7 +94,8 @@ func TestLatencyIncludesTheWaitForAConnection(t *testing.T) {
 		<-release
 	})
 
-	// All requests are due at once. Half of them find no free connection, and are sent only after the stall.
+	// All requests are due at once. Half of them find none of the 64 connections free, and are sent only after the
+	// stall. Measured from then, they would take almost no time, and so would the median.
 	got := Load{Addrs: []string{addr}, Requests: 2 * connections, Rate: 1e6, Request: getRoot}.Run(t)
 
 	if got.P50 < stall/2 {
@@ -145,6 +146,7 @@ func TestResponseIsCompleteOnlyWithItsLastByte(t *testing.T) {
 	}
 }
 
+// The load generator understands only a 200 whose body is as long as its Content-Length.
 func TestUnexpectedResponseIsAnError(t *testing.T) {
 	t.Parallel()
 	f := func(name, response string) {

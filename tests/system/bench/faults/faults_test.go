@@ -49,7 +49,8 @@ type guarantee struct {
 	fullBuckets  float64       // how often the limit begins with a full bucket: twice if Redis loses its data
 }
 
-// Most faults must not be noticed by clients. Local limits may admit 2 % more than Redis.
+// Most faults must not be noticed by clients: no request fails or takes more than a second. Local limits may admit 2 %
+// more than Redis.
 func unnoticed() guarantee { return guarantee{stall: second, admitted: 1.02, fullBuckets: 1} }
 
 // While Redis responds late, nodes admit requests locally that they charge in Redis later.
@@ -57,6 +58,7 @@ func unnoticedWithLateRedis() guarantee {
 	return guarantee{stall: second, admitted: 1.1, fullBuckets: 1}
 }
 
+// unnoticedWithLostData is like unnoticed, but each bucket is full a second time.
 func unnoticedWithLostData() guarantee {
 	return guarantee{stall: second, admitted: 1.02, fullBuckets: 2}
 }
@@ -285,6 +287,7 @@ func upstreamFaults() []fault {
 		},
 		failing("resets connections in the middle of responses", "reset=mid&"+delay, inFlight),
 		failing("sends malformed responses", "malformed=1&"+delay, posts),
+		// 3 s are more than the timeout_ms of the route, which is 1 s.
 		failing("is slow", "delay_ms=3000", waiting), // without try_timeout_ms, no time is left for a retry
 		failing("half-closes connections instead of responding", "half_close=1&"+delay, posts),
 		halfClosed,

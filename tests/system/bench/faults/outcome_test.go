@@ -231,12 +231,13 @@ func hundredPosts(start time.Time) []request {
 	return requests
 }
 
-// Each case changes one of a hundred successful POSTs. The fault is injected while request 50 is in flight.
+// Each case changes one of a hundred successful POSTs. The fault is injected while request 50 is in flight. The
+// failure of any other request, even of an earlier one, also counts as failedLater.
 func TestEvaluateCountsFailedLostAndDuplicatedRequests(t *testing.T) {
 	start := time.Now()
 	faultBegan := start.Add(500 * time.Millisecond)
 	faultInjected := start.Add(510 * time.Millisecond)
-	generous := guarantee{fullBuckets: 2, admitted: 1} // no case exceeds the rate limit
+	generous := guarantee{fullBuckets: 2, admitted: 1} // allows about 160 requests, so no case exceeds the rate limit
 
 	type counts struct{ failed, failedLater, failedGets, lost, duplicated, beyondLimit int }
 	tests := []struct {
@@ -344,7 +345,7 @@ func TestEvaluateFindsLastFailureAndSlowestResponse(t *testing.T) {
 	requests[40].Status = 503
 	requests[60].Took = 400 * time.Millisecond
 
-	got := evaluate(requests, start, start, unnoticed())
+	got := evaluate(requests, start, start, unnoticed()) // the time of the fault and the guarantee do not matter here
 
 	want := 405 * time.Millisecond // request 40 is sent after 400 ms, and takes 5 ms
 	if lastFailure := got.lastFailure.Sub(start); lastFailure != want {
@@ -359,7 +360,8 @@ func TestEvaluateCountsAdmissionsBeyondTheGuarantee(t *testing.T) {
 	start := time.Now()
 	requests := hundredPosts(start) // the last one ends after 0.995 s
 
-	// The limit allows 99.8 requests: a burst of 60, and 40 a second for 0.995 s. The guarantee is half of that.
+	// The limit allows 99.8 requests: a burst of 60 (userBurst), and 40 a second (userRate) for 0.995 s. The guarantee
+	// is half of that.
 	got := evaluate(requests, start, start, guarantee{fullBuckets: 1, admitted: .5})
 	if got.admitted < 1 || got.admitted > 1.01 {
 		t.Errorf("got %.3f of what the limit allows, want 100 / 99.8 = 1.002", got.admitted)
@@ -467,6 +469,7 @@ func TestTableShowsGuaranteeAndVerdictOfEachFault(t *testing.T) {
 
 	for _, want := range []string{
 		"1 guarantees hold, 1 missed.",
+		// The guarantee is followed by the requests, four kinds of failures, admitted, slowest response and recovery.
 		"| one | 0 failed; admitted ≤ 1.02 of B + R·T; response ≤ 1s " +
 			"| 100 | 0 | 0 | 0 | 0 | 0.980 | 0s | 0.0 s | holds |",
 		"≤ 1.02 of 2 B + R·T", // after a loss of data, the bucket is full a second time

@@ -49,7 +49,7 @@ func TestSummarizeTurnsResponsesIntoStatistics(t *testing.T) {
 		afterwards: 100, // percent: 1 of 1
 		p99:        300, // ms: the slower success
 		lag:        7,   // ms: the request that was sent late
-		rejected:   1,
+		rejected:   1,   // the 503
 		timeouts:   1,
 	}
 	if got != want {
@@ -61,7 +61,7 @@ func TestSummarizeTurnsResponsesIntoStatistics(t *testing.T) {
 func TestProxyThatRejectsAllFailsEveryCheck(t *testing.T) {
 	rejected := []*response{{status: 503, isLight: true}}
 	broken := summarize(rejected, rejected, time.Second)
-	broken.share = 33 // percent: the first of three backends is not avoided
+	broken.share = 33 // percent: the first of three backends is not avoided; the checks allow 10 at most
 
 	for _, scenario := range scenarios() {
 		// Only the first setup of a scenario is checked. The others run for comparison.

@@ -44,7 +44,7 @@ func TestRatiosAreTakenWithinARound(t *testing.T) {
 	comparison.writeTable(&report, rounds)
 
 	// A cell has the median and the quartiles. The ratios of the rounds are 5, 2, 3, 4 and 1, so their median is 3.
-	// The ratio of the medians would be 40 / 10 = 4.
+	// The ratio of the medians would be 40 / 10 = 4. Of five values, the quartiles are the second and the fourth.
 	want := "| other | 40 (20–50) | 3.000 (2.000–4.000) |"
 	if got := report.String(); !strings.Contains(got, want) {
 		t.Errorf("the table lacks %q:\n%s", want, got)

@@ -63,10 +63,11 @@ func TestOnlyRunsThatPassedAtOneCommitAreRendered(t *testing.T) {
 	f("a changed working tree", run{Commit: "abc-dirty", Programs: programs}, "uncommitted changes")
 	f("another commit", run{Commit: "def", Programs: programs}, "at commit def")
 	f("without nginx", run{Commit: "abc"}, "with other programs")
-	f("all runs agree, but have no measurements", good, "lacks")
+	f("all runs agree, but have no measurements", good, "lacks") // so it fails only when a table needs a value
 }
 
 func TestTablesNameVersionsAndLeaveOutMissingProxies(t *testing.T) {
+	// Caddy and Traefik are optional, and count as measured if the run has their CPU time. nginx is always shown.
 	withoutTraefik := report{runs: map[string]run{"requests": {
 		Programs: map[string]string{"nginx": "1.2.3", "caddy": "4.5.6"},
 		Values:   map[string][]float64{results.Key(fullLoad, "Caddy", cpu): {1}},

@@ -68,6 +68,7 @@ type failedRun struct{ testing.TB }
 
 func (failedRun) Failed() bool { return true }
 
+// Neither the whole file nor its section x is replaced after a failure. The run that passes shows that it could be.
 func TestFailedRunPublishesNothing(t *testing.T) {
 	const old = "<!-- x -->\nold\n<!-- /x -->\n"
 	file := filepath.Join(t.TempDir(), "RESULTS.md")
@@ -97,7 +98,7 @@ func TestOutdatedProxyHasNoVersion(t *testing.T) {
 			t.Errorf("parseVersion(%q, %q) = %q, want %q", program, output, got, want)
 		}
 	}
-	f("nginx", "nginx version: nginx/1.22.1", "1.22.1")
+	f("nginx", "nginx version: nginx/1.22.1", "1.22.1") // nginx has no oldest version
 	f("caddy", "v2.11.9 h1:abc=", "2.11.9")
 	f("caddy", "2.6.2", "")                                // older than 2.11
 	f("traefik", "Version: dev\nGo version: go1.26.8", "") // the only number is Go's, and older than 3.7

@@ -13,6 +13,7 @@ func TestSpreadShowsMedianAndRange(t *testing.T) {
 	}
 }
 
+// Below 100, a number has three significant digits. From 100 on, it is whole and has thousands separators.
 func TestNumberIsRoundedAndGroupedForTables(t *testing.T) {
 	f := func(value float64, want string) {
 		t.Helper()

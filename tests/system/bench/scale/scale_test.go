@@ -35,19 +35,19 @@ func TestRoutesAndUsersAreUsedRoundRobin(t *testing.T) {
 func TestRowHasTheColumnsOfTheTable(t *testing.T) {
 	t.Parallel()
 	measured := cost{
-		cpu:      91.26,
-		scripts:  0.0412,
-		redisCPU: 3,
+		cpu:      91.26,  // µs per request
+		scripts:  0.0412, // per request
+		redisCPU: 3,      // µs per request
 		mib:      30.7,
-		page:     2_000_000, // bytes of the metrics page: 1,953 KiB
-		scrape:   12 * time.Millisecond,
+		page:     2_000_000,             // bytes of the metrics page: 1,953 KiB
+		scrape:   12 * time.Millisecond, // the time to fetch that page
 	}
 	measured.P50 = 200 * time.Microsecond
 	measured.P99 = 3 * time.Millisecond
 
 	var report results.Report
-	measureSizes(t, nil, &report, nil, nil) // without numbers, it only adds the header
-	report.AddRow(measured.row(grouped(10_000))...)
+	measureSizes(t, nil, &report, nil, nil)         // without numbers, it only adds the header
+	report.AddRow(measured.row(grouped(10_000))...) // the first cell names the size, such as 10,000 users
 
 	lines := strings.Split(report.String(), "\n")
 	header := lines[0]
@@ -74,6 +74,7 @@ func checkFailure(t *testing.T, name string, failures []string, want string) {
 	}
 }
 
+// The benchmark fails if 30 nodes need more than 1.5 times the scripts of 3 (mostScripts), and then names the ratio.
 func TestThirtyNodesMayNeedHalfAsManyScriptsAgainAsThree(t *testing.T) {
 	t.Parallel()
 	threeNodes := cost{scripts: .04} // Redis scripts per request
@@ -82,6 +83,8 @@ func TestThirtyNodesMayNeedHalfAsManyScriptsAgainAsThree(t *testing.T) {
 	checkFailure(t, "1.55 times the scripts", checkNodes(threeNodes, cost{scripts: .062}), "1.55")
 }
 
+// The benchmark fails if a million users need more than mostUserMiB beyond what a few need. That is 260 MiB: 64 for the
+// token cache and 40 for the buckets, a quarter more for sparse hash tables, and twice all that for the heap to grow.
 func TestMillionUsersMayAdd260MiB(t *testing.T) {
 	t.Parallel()
 	fewUsers := cost{mib: 30}
@@ -90,7 +93,8 @@ func TestMillionUsersMayAdd260MiB(t *testing.T) {
 	checkFailure(t, "261 MiB more", checkUsers(fewUsers, cost{mib: 30 + 261}), "261 MiB")
 }
 
-// The peak in the second half of the samples is compared with the peak in the first half, which is 44 MiB here.
+// The peak in the second half of the samples is compared with the peak in the first half, which is 44 MiB here. It
+// may be 1.05 times as high (mostGrowth): 46.2 MiB.
 func TestMemoryMayGrowByFivePercent(t *testing.T) {
 	t.Parallel()
 	steady := []sample{{mib: 40}, {mib: 44}, {mib: 43}, {mib: 46}}

@@ -141,7 +141,7 @@ func TestOnlyLastingGrowthIsALeak(t *testing.T) {
 		},
 		{
 			name:  "a warm-up from 100 towards 500",
-			value: func(i int) float64 { return 500 - 400/float64(1+i) },
+			value: func(i int) float64 { return 500 - 400/float64(1+i) }, // from 491 to 497
 		},
 		{
 			name:  "a peak in the last sample",
@@ -203,10 +203,10 @@ func TestOnlyMemoryMayRemainAfterTheLoad(t *testing.T) {
 }
 
 func TestSlopeIsPerHour(t *testing.T) {
-	const samplesPerHour = 360
+	const samplesPerHour = 360 // they are ten seconds apart
 	node := halfHour(func(i int) float64 { return 7 + float64(i)/samplesPerHour })
 
-	got := node.growth(resources[0]).perHour
+	got := node.growth(resources[0]).perHour // all resources have the same values
 
 	if math.Abs(got-1) > 1e-6 {
 		t.Errorf("got %v per hour, want 1", got)
