@@ -43,7 +43,8 @@ func (c *Client) Send(ctx context.Context, method, url, body string, headers ...
 	return read(c.Open(ctx, method, url, body, headers...))
 }
 
-// Request sends one request on a new connection. headers alternate between names and values.
+// Request sends one request on a new connection. headers alternate between names and values. It follows no redirects,
+// and fails the test if there is no complete response within [testutil.Timeout].
 func Request(tb testing.TB, method, url, body string, headers ...string) Response {
 	tb.Helper()
 	client := Client{
@@ -136,7 +137,8 @@ func (r Response) CheckProblem(tb testing.TB, status int, code string) {
 // URL returns the address of a path on the data port.
 func (n *Node) URL(path string) string { return "http://" + n.Addr + path }
 
-// Get sends a GET request to the data port.
+// Get sends a GET request to the data port. headers alternate between names and values. Each request has a new
+// connection from 127.0.0.1, which is thus its key in a limit by address. See [Request].
 func (n *Node) Get(path string, headers ...string) Response {
 	n.tb.Helper()
 	return Request(n.tb, http.MethodGet, n.URL(path), "", headers...)

@@ -8,8 +8,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// StartCluster starts nodes that form one cluster, in the test process. It returns when each
-// node sees all others.
+// StartCluster starts nodes that form one cluster, in the test process. It returns when each node sees all others. The
+// nodes may not use Redis yet: see [WaitForRedis].
 func StartCluster(tb testing.TB, size int, c Config) []*Node {
 	tb.Helper()
 	return StartClusterWith(tb, size, c, func(c Config) *Node { return Start(tb, c.YAML()) })

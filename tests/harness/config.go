@@ -19,7 +19,7 @@ const Secret = "a-secret-that-only-the-tests-use-0123456"
 type Config struct {
 	Port         int    // of the data port; 0: a free one
 	AdminPort    int    // 0: a free one, if Port is 0 too
-	Server       string // more keys of the server section, as in `drain_delay_ms: 0`
+	Server       string // more keys of the server section, which replace the default `drain_delay_ms: 0`
 	Token        string // of the admin port; empty: the port is read-only
 	Secret       string // signs JWTs; empty: Secret
 	JWT          string // keys of the jwt section, instead of the secret
@@ -44,7 +44,9 @@ func (c Config) WithFreePorts(tb testing.TB) Config {
 	return c
 }
 
-// YAML returns the text of the configuration file.
+// YAML returns the text of the configuration file. Besides the fields, it puts /metrics on the admin port, sets the
+// cluster key "one-key-for-all-nodes", and keeps quotas from resetting (see [QuotasAtNoon]). All other settings have
+// the defaults of production.
 func (c Config) YAML() string {
 	var b strings.Builder
 	add := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }

@@ -19,6 +19,7 @@ func TestUnavailableImageIsReported(t *testing.T) {
 	}
 	defer silent.Close()
 
+	// One registry refuses connections. The other never responds, so the timeout of a second has to end the pull.
 	for _, image := range []string{"127.0.0.1:1/a:1", silent.Addr().String() + "/a:1"} {
 		if got := findUnavailable([]string{present, image}, time.Second); got != image {
 			t.Errorf("got %q, want %q", got, image)

@@ -43,6 +43,8 @@ h_count 10
 	if !samples.Has("plain") || samples.Has("y") {
 		t.Errorf("got plain %t, y %t; want true, false", samples.Has("plain"), samples.Has("y"))
 	}
+
+	// Of the 10 observations of the histogram h, 8 are at most 0.1.
 	if above, all := samples.Above("h", "0.1"); above != 2 || all != 10 {
 		t.Errorf("got %v of %v above 0.1, want 2 of 10", above, all)
 	}
@@ -75,7 +77,7 @@ func TestLoadRecordsEveryOutcome(t *testing.T) {
 	if s := got.Slowest(); s.Took < 50*time.Millisecond {
 		t.Errorf("the slowest took %s, want at least 50ms: %+v", s.Took, s)
 	}
-	if took := got[0].Late + got.Duration(); took < 95*time.Millisecond {
+	if took := got[0].Late + got.Duration(); took < 95*time.Millisecond { // 39 gaps of 2.5 ms are 97.5 ms
 		t.Errorf("40 requests at 400 a second took %s, want about 100ms", took)
 	}
 }
@@ -110,7 +112,7 @@ func TestLoadWithFailoverUsesNextURL(t *testing.T) {
 	closed := "http://" + testutil.Loopback(testutil.Ports(t, 1)[0])
 	load := Load{URLs: []string{closed, upstream.URL}, Count: 10, Rate: 1000}
 
-	if got := load.Run(t.Context()); got.Count(200) != 5 {
+	if got := load.Run(t.Context()); got.Count(200) != 5 { // every other request goes to the closed port
 		t.Errorf("%d of 10 requests succeeded without failover, want 5", got.Count(200))
 	}
 

@@ -28,8 +28,9 @@ type Node struct {
 	stop func() // nil: it never started
 }
 
-// Start runs a node in the test process. It returns when the node accepts connections.
-// config is the text of its configuration file; env holds variables for it, each as NAME=value.
+// Start runs a node in the test process. It returns when the node accepts connections. config is the text of its
+// configuration file; env holds variables for it, each as NAME=value. The node has the version "test", and sees no
+// other environment variables.
 func Start(tb testing.TB, config string, env ...string) *Node {
 	tb.Helper()
 	return newNode(tb, config).start(node.Options{Lookup: lookup(env)})
@@ -137,10 +138,12 @@ func (n *Node) For(tb testing.TB) *Node {
 	return &handle
 }
 
-// Stop stops the node as a deployment does and waits until it has stopped.
+// Stop stops the node as a deployment does and waits until it has stopped. The node first writes its state and its
+// unreported usage to Redis, and tells its peers that it leaves.
 func (n *Node) Stop() { n.stop() }
 
-// Replace replaces the configuration file atomically, as editors do. The node reloads by itself.
+// Replace replaces the configuration file atomically, as editors do. The node reloads by itself. It checks the file
+// every 500 ms, so the change is not in effect when Replace returns.
 func (n *Node) Replace(config string) {
 	n.tb.Helper()
 	next := n.File + ".next"

@@ -76,6 +76,7 @@ func TestProcessReportsItsExitCode(t *testing.T) {
 		t.Errorf("exit code %d after SIGKILL, want -1", code)
 	}
 
+	// An unknown flag is a usage error, which has the exit code 2.
 	if out := Run(t, nil, "-nope"); out.Code != 2 || out.Stderr == "" {
 		t.Errorf("got %+v, want exit code 2 and a message", out)
 	}
@@ -93,6 +94,8 @@ func TestUpstreamRestarts(t *testing.T) {
 	upstream.Heal()
 	upstream.Stop()
 	upstream.Start()
+
+	// The count includes the request before the restart.
 	if resp := Request(t, "GET", upstream.URL, ""); resp.Status != 200 || upstream.Count() != 2 {
 		t.Errorf("got status %d and %d requests, want 200 and 2", resp.Status, upstream.Count())
 	}

@@ -65,7 +65,7 @@ type Output struct {
 	Stdout, Stderr string
 }
 
-// Run runs the gateway's command line until it ends.
+// Run runs the gateway's command line until it ends. It fails the test if that takes more than 45 seconds.
 func Run(tb testing.TB, env []string, args ...string) Output {
 	tb.Helper()
 	var stdout, stderr bytes.Buffer

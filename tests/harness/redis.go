@@ -85,7 +85,8 @@ func (r *Redis) waitForPing() {
 	})
 }
 
-// Configure sets options of a real Redis, given as alternating names and values.
+// Configure sets options of a real Redis, given as alternating names and values. A "maxmemory" of "1" (byte) makes
+// Redis full, so that it refuses writes or evicts keys. "0" removes the limit.
 func (r *Redis) Configure(options ...string) {
 	r.tb.Helper()
 	for option := range slices.Chunk(options, 2) {

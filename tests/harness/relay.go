@@ -17,7 +17,7 @@ type Fault int
 
 const (
 	NoFault  Fault = iota
-	Slow           // some replies are delayed
+	Slow           // some replies are delayed by 200 ms
 	Hang           // nothing is forwarded, but connections stay open
 	MidReply       // some replies are cut in the middle, and the connection is closed
 )

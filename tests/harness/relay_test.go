@@ -68,6 +68,7 @@ func sendLine(c net.Conn) (response string, err error) {
 func TestRelayInjectsFaults(t *testing.T) {
 	relay := StartRelay(t, startEcho(t))
 
+	// expect sends "hello" through the relay, and checks what comes back. Anything less must come with an error.
 	const completeReply = "hello\n"
 	expect := func(what, want string) {
 		t.Helper()
@@ -85,7 +86,7 @@ func TestRelayInjectsFaults(t *testing.T) {
 	expect("no fault", completeReply)
 
 	relay.SetFault(MidReply, 1)
-	expect("incomplete reply", "hel")
+	expect("incomplete reply", "hel") // the first half of the six bytes
 
 	relay.SetFault(Hang, 1)
 	expect("hanging", "")
@@ -99,7 +100,7 @@ func TestRelayInjectsFaults(t *testing.T) {
 
 func TestRelayDelays(t *testing.T) {
 	relay := StartRelay(t, startEcho(t))
-	relay.SetFault(Slow, 1)
+	relay.SetFault(Slow, 1) // 1 is the share of the replies: all
 
 	start := time.Now()
 	if got, err := talk(t, relay.Addr, testutil.Timeout); got != "hello\n" || err != nil {

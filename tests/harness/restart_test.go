@@ -24,6 +24,8 @@ func TestServersRestartWhileProcessesStart(t *testing.T) {
 	upstream := StartUpstream(t)
 	relay := StartRelay(t, upstream.Addr)
 	redis := startEmbeddedRedis(t)
+
+	// Start and Open fail the test if the port is still in use. It takes many rounds to hit the moment before exec.
 	for range 100 {
 		upstream.Stop()
 		upstream.Start()

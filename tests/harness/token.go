@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// Token returns a token for a user that nodes with [Config]'s secret accept for a day.
+// Token returns a token for a user that nodes with [Config]'s secret accept for a day. Its only claims are iss
+// ("api-gateway"), sub and exp.
 func Token(tb testing.TB, user string) string {
 	tb.Helper()
 	return SignToken(tb, "HS256", Secret, map[string]any{

@@ -26,7 +26,9 @@ type Upstream struct {
 	serving  sync.WaitGroup
 }
 
-// StartUpstream runs an upstream until the test ends.
+// StartUpstream runs an upstream until the test ends. By default, it responds with 200 and the request that it
+// received, as JSON. The query can change that, as in ?status=503, ?delay_ms=50, ?reset=1, or ?fail=2 for a 503 to the
+// first two requests. It speaks HTTP/1.1 and h2c.
 func StartUpstream(tb testing.TB) *Upstream {
 	tb.Helper()
 	u := &Upstream{

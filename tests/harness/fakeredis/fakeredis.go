@@ -50,7 +50,7 @@ const RedialInterval = time.Second
 // breaks after the returned bytes.
 type Fault func(b []byte) (transmitted []byte, open bool)
 
-// New starts a server until the test ends.
+// New starts a server until the test ends. Its clock starts at 2027-01-15 08:00 UTC.
 func New(tb testing.TB) *Server {
 	r := &Server{Miniredis: miniredis.NewMiniRedis(), state: &state{}}
 	// The clock of a bubble starts in 2000, before the epoch of redis_rate.
@@ -75,14 +75,15 @@ func (r *Server) Link() *Server { return &Server{Miniredis: r.Miniredis, state: 
 // Scripts returns how many scripts clients have sent.
 func (r *Server) Scripts() int { return int(r.scripts.Load()) }
 
-// Connect returns the client of a node. It is closed with the test.
+// Connect returns the client of a node. It is closed with the test. See [NewClient] for its settings.
 func (r *Server) Connect(password secret.String) *redisclient.Client {
 	client := NewClient(password, r.dial)
 	r.clients = append(r.clients, client)
 	return client
 }
 
-// NewClient returns the client of a node that connects with dial.
+// NewClient returns the client of a node that connects with dial. It has the default timeout of 50 ms, and the key
+// prefix "rate:test".
 func NewClient(password secret.String, dial redisclient.DialFunc) *redisclient.Client {
 	cfg := redisclient.DefaultConfig()
 	cfg.Addrs = []string{"redis.test:6379"}

@@ -12,7 +12,8 @@ import (
 // PublicMetrics is the default of the server section, which tests have to ask for.
 const PublicMetrics = "builtin: {metrics: data}"
 
-// BasicRoutes has a public route, a route with a limit of three requests per user, and a route whose upstream is down.
+// BasicRoutes has three routes. /open/* is public, allows only GET and POST, and strips its prefix. /users/* needs a
+// token, and admits three requests of each user, with one more each day. The upstream of /dead is down.
 const BasicRoutes = `
 routes:
   - {path: "/open/*", upstream: "${UPSTREAM}", methods: [GET, POST], strip_prefix: /open}
@@ -23,7 +24,8 @@ routes:
   - {path: "/dead", upstream: "http://127.0.0.1:1"}
 `
 
-// StreamRoutes has a route that keeps request bodies for retries, one that streams them, and one that needs a token.
+// StreamRoutes has three routes. /open/* keeps request bodies for up to three retries, and /live/* streams them. Both
+// strip their prefix. /users/* needs a token.
 const StreamRoutes = `
 routes:
   - {path: "/open/*", upstream: "${UPSTREAM}", strip_prefix: /open, retry: {attempts: 3, backoff_ms: 1}}
@@ -31,7 +33,7 @@ routes:
   - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true}
 `
 
-// EndlessRoutes are for [BeginResponse].
+// EndlessRoutes are for [BeginResponse]: /open/* has no cache, and /cached/* has one.
 const EndlessRoutes = `
 routes:
   - {path: "/open/*", upstream: "${UPSTREAM}"}
@@ -40,6 +42,14 @@ routes:
 
 // ConfigFile returns a configuration with extra keys for the server section. ${UPSTREAM} is the URL of the upstream,
 // and ${HTTP2_UPSTREAM} its h2c URL. Quotas do not reset during a test, see [harness.QuotasAtNoon].
+//
+// These settings differ from production, unless the arguments set them:
+//
+//   - max_header_bytes is 2048, the read and write timeouts are 60 s, and there is no drain delay.
+//   - /metrics is on the admin port, which has no token and so is read-only.
+//   - JWTs are signed with [harness.Secret]. Upstreams get the claims sub and tenant as X-User-ID and X-Tenant.
+//
+// There is no Redis and no gossip, unless sections adds them.
 func ConfigFile(sections string, server ...string) string {
 	keys := strings.Join(server, ", ")
 	for _, key := range []string{

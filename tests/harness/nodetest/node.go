@@ -22,7 +22,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// Start runs a node and an upstream until the test ends. It takes the same arguments as [ConfigFile].
+// Start runs a node and an upstream until the test ends. It takes the same arguments as [ConfigFile]. So the node
+// accepts at most 2048 bytes of headers by default, and has no Redis. The upstream echoes each request: see
+// [harness.StartUpstream].
 func Start(tb testing.TB, sections string, server ...string) (*harness.Node, *harness.Upstream) {
 	tb.Helper()
 	upstream := harness.StartUpstream(tb)

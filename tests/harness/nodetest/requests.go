@@ -20,7 +20,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// Received returns the request as the upstream received it and echoed it in its response.
+// Received returns the request as the upstream received it and echoed it in its response. It fails the test unless the
+// status is 200.
 func Received(tb testing.TB, resp harness.Response) echoserver.Answer {
 	tb.Helper()
 	if resp.Status != 200 {
@@ -68,7 +69,8 @@ func BasicAuth(user, password string) string {
 	return "Basic " + base64.StdEncoding.EncodeToString([]byte(user+":"+password))
 }
 
-// TokenWith returns an Authorization header with a token of ann that has these claims too.
+// TokenWith returns an Authorization header with a token of ann that has these claims too. The token is signed with
+// [harness.Secret], has the issuer "api-gateway", and expires in an hour. claims can replace sub, iss and exp.
 func TokenWith(t *testing.T, claims map[string]any) string {
 	t.Helper()
 	all := map[string]any{"iss": "api-gateway", "sub": "ann", "exp": time.Now().Add(time.Hour).Unix()}
@@ -76,8 +78,9 @@ func TokenWith(t *testing.T, claims map[string]any) string {
 	return "Bearer " + harness.SignToken(t, "HS256", harness.Secret, all)
 }
 
-// HoldRequest sends a request to which the upstream responds only after release is called. It returns
-// when the upstream has received the request. release, which must be called, returns the response.
+// HoldRequest sends a request to which the upstream responds only after release is called. It returns when the upstream
+// has received the request. release, which must be called, returns the response. Later requests get the usual echo at
+// once.
 func HoldRequest(
 	t *testing.T, n *harness.Node, upstream *harness.Upstream, path string, headers ...string,
 ) (release func() harness.Response) {
@@ -142,7 +145,8 @@ func SendHTTP2(t *testing.T, c *http.Client, method, url string, body io.Reader,
 	return harness.Response{Status: resp.StatusCode, Header: resp.Header, Body: string(text)}
 }
 
-// CallGRPC sends one message.
+// CallGRPC sends one message over h2c. It checks that the response has the HTTP status 200 and the content type of
+// gRPC, and leaves the gRPC status to the caller.
 func CallGRPC(t *testing.T, n *harness.Node, path, message string, headers ...string) harness.Response {
 	t.Helper()
 	body := string(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message)))) + message

@@ -17,7 +17,8 @@ func StartAuthService(t *testing.T, handler http.HandlerFunc) string {
 }
 
 // BeginResponse sends the beginning of the response that the query describes, and waits until the gateway aborts the
-// request.
+// request. send=N is how many bytes it sends, length=N is the Content-Length that it announces, and events makes it an
+// event stream.
 func BeginResponse(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
 	if query.Has("events") {
@@ -40,7 +41,8 @@ func SendEvent(w http.ResponseWriter, event string) {
 	w.(http.Flusher).Flush()
 }
 
-// FallbackPage sends a response that the cache may only use while the upstream fails.
+// FallbackPage sends a response that is stale at once. The cache may use it for an hour, but only while the upstream
+// fails.
 func FallbackPage(body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Cache-Control", "max-age=0, stale-if-error=3600")

@@ -20,7 +20,8 @@ import (
 	"testing"
 )
 
-// Private returns private keys for all tests of a process, because generating an RSA key is slow.
+// Private returns private keys for all tests of a process, because generating an RSA key is slow. RSA has 2048 bits,
+// the least that the gateway accepts, and WeakRSA has 1024.
 var Private = sync.OnceValue(func() (keys struct {
 	RSA, WeakRSA    *rsa.PrivateKey
 	P256, OtherP256 *ecdsa.PrivateKey

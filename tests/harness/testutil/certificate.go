@@ -16,7 +16,7 @@ import (
 )
 
 // WriteCertificate writes a self-signed certificate for a name and 127.0.0.1, and its key, to a directory. Servers and
-// clients can use it.
+// clients can use it. It expires in 24 hours.
 func WriteCertificate(tb testing.TB, dir, name string) (certFile, keyFile string) {
 	tb.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
