@@ -16,6 +16,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// The status of a change says how safe it is: 200 and 201 mean that Redis has it, 202 that it is in effect but not
+// durable, and 503 that it was refused.
 func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
@@ -173,6 +175,7 @@ routes:
 			wantText:   "must be in the future",
 		},
 		{request: "PATCH /keys/a", body: `{"name": "b"}`, wantStatus: 400, wantText: `unknown field \"name\"`},
+		// overlap_s is required. Its maximum is 366 days, and a page has at most 1000 keys.
 		{request: "POST /keys/a/rotate", body: `{}`, wantStatus: 400, wantText: "must be from 0 to 31622400, got null"},
 		{request: "GET /keys?limit=0", wantStatus: 400, wantText: "must be from 1 to 1000"},
 
@@ -193,6 +196,7 @@ routes:
 	}
 }
 
+// Neither Redis nor a peer can keep a copy, so each change gets a 202 instead of a 201 or 200.
 func TestKeyChangesOfASingleNodeWithoutRedisAreNotDurable(t *testing.T) {
 	t.Parallel()
 	node := harness.StartCluster(t, 1, harness.Config{Token: adminToken})[0]
@@ -209,7 +213,7 @@ func TestKeyChangesOfASingleNodeWithoutRedisAreNotDurable(t *testing.T) {
 func TestNodeThatHasLostItsPeerIsNotAlone(t *testing.T) {
 	t.Parallel()
 	nodes := harness.StartProcesses(t, 2, harness.Config{Token: adminToken})
-	addKey(t, nodes[0], `{"name": "shop"}`)
+	addKey(t, nodes[0], `{"name": "shop"}`) // durable without Redis, because the peer has it
 
 	nodes[1].Kill()
 	harness.WaitForMembers(t, nodes[:1])
@@ -373,13 +377,16 @@ func TestNewNodeHasKeysThatRedisHasLost(t *testing.T) {
 	key := addKey(t, first, `{"name": "shop"}`)
 
 	gossip := harness.StartRelay(t, first.Cluster().Own().Address)
-	gossip.SetFault(harness.Slow, 1)
+	gossip.SetFault(harness.Slow, 1) // delays every reply by 200 ms
 	config.Join = gossip.Addr
 	config.RedisMore = "key_prefix: empty" // under another prefix, Redis looks empty
 
 	start := time.Now()
 	second := harness.Start(t, config.YAML())
 	got := second.Get("/private", "X-API-Key", key).Status
+
+	// A starting node gives up waiting after some seconds, so a start that a busy machine has held up proves nothing.
+	// It usually takes about a second.
 	if got != 200 && time.Since(start) < 2*time.Second { // on a busy machine, the node can give up
 		t.Errorf("the first request got status %d, want 200", got)
 	}
@@ -473,6 +480,8 @@ routes:
 	node.Get("/").CheckStatus(t, "after the end of the override", 200)
 }
 
+// Without gossip, a node learns of a new key only when it compares its keys with Redis, every 5 s. A deletion before
+// that must not end in a 404.
 func TestDeletionFindsAKeyThatOnlyRedisHas(t *testing.T) {
 	t.Parallel()
 	config := nodeConfig(harness.StartRedis(t).Addr, privateRoute)
@@ -485,14 +494,14 @@ func TestDeletionFindsAKeyThatOnlyRedisHas(t *testing.T) {
 	waitForKeyStatus(t, key, 401, adder, deleter)
 }
 
-// A starting node holds requests back until a member has told it the revocations. If it is stopped meanwhile, it must
-// not serve them on its way out.
+// A starting node holds requests back for up to 10 s, until a member has told it the revocations. If it is stopped
+// meanwhile, it must not serve them on its way out.
 func TestNodeThatStopsWhileItStartsServesNothing(t *testing.T) {
 	t.Parallel()
 	node := harness.Start(t, harness.Config{
 		Bind:   "127.0.0.1:0",
-		Join:   "127.0.0.1:1", // never responds
-		Server: "drain_delay_ms: 300",
+		Join:   "127.0.0.1:1",         // never responds
+		Server: "drain_delay_ms: 300", // the stopping node serves requests for this long
 		Sections: `
 routes:
   - {path: /a, respond: {}}

@@ -41,6 +41,8 @@ func TestBreakersProtectUpstreamFromManyUsers(t *testing.T) {
 		t.Fatalf("before the outage, the users got %v, want only 200", got)
 	}
 
+	// Failures open a breaker only once the upstream has served nobody for 5 s (successTTL). The sixth second has the
+	// five failures that each node then needs.
 	upstream.Fail("status=500")
 	sendFor(6)
 	for _, node := range nodes {
@@ -49,6 +51,8 @@ func TestBreakersProtectUpstreamFromManyUsers(t *testing.T) {
 		})
 	}
 
+	// While many clients fail, each of the three nodes lets one trial through per second (trialInterval). It may also
+	// send a probe every 5 s (open_ms). That makes ten trials and two probes in ten seconds, of 300 requests.
 	const maxReached = 3 * (10 + 2) // in ten seconds, each of three nodes may send ten trials and two probes
 	before := upstream.Count()
 	statuses := sendFor(10)
@@ -57,14 +61,15 @@ func TestBreakersProtectUpstreamFromManyUsers(t *testing.T) {
 	}
 
 	upstream.Heal()
-	sendFor(2)
+	sendFor(2) // time for the next trial, which succeeds and closes the breaker
 	waitForBreakers(t, upstream, "closed", nodes...)
 	if got := sendFor(1); got[http.StatusOK] != requestsPerSecond {
 		t.Errorf("after the outage, the users got %v, want only 200", got)
 	}
 }
 
-// startShippedCluster starts three nodes with the repository's config.yaml, wired by environment variables.
+// startShippedCluster starts three nodes with the repository's config.yaml, wired by environment variables. Its route
+// /api/users/* needs a token, and has the default breaker: 5 failures, 5 s open. There is no Redis.
 func startShippedCluster(t *testing.T, users *harness.Upstream, clock *testutil.Clock) []*harness.Node {
 	t.Helper()
 	shipped := string(testutil.Must(os.ReadFile(harness.Path("config.yaml"))))

@@ -23,7 +23,8 @@ const (
 )
 
 // startBreakers starts three nodes in front of one upstream. The breaker of a node opens after [threshold] failures,
-// and stays open for openMS.
+// and stays open for openMS. After that time, a node probes the upstream. A node that hears of a peer's open breaker
+// shows its own as "suspect".
 func startBreakers(t *testing.T, openMS int) (*harness.Upstream, []*harness.Node) {
 	t.Helper()
 	upstream := harness.StartUpstream(t)
@@ -80,7 +81,7 @@ func TestOpenBreakerMakesPeersOpenSooner(t *testing.T) {
 	}
 	waitForBreakers(t, upstream, "open", nodes...)
 
-	// These requests no longer reach the upstream.
+	// These requests no longer reach the upstream. Their 503 comes from the gateway.
 	for _, node := range nodes {
 		requestExpecting(t, node, http.StatusServiceUnavailable)
 	}
@@ -116,7 +117,7 @@ func TestIsolatedNodeCannotOpenBreakersForAll(t *testing.T) {
 		requestExpecting(t, node, http.StatusOK)
 		failOnce.Store(true)
 		requestExpecting(t, node, http.StatusServiceUnavailable)
-		for range 2 * threshold {
+		for range 2 * threshold { // all are served, so the breaker has stayed closed
 			requestExpecting(t, node, http.StatusOK)
 		}
 	}
@@ -129,7 +130,7 @@ func TestIsolatedNodeCannotOpenBreakersForAll(t *testing.T) {
 // when it has recovered.
 func TestBreakersFollowUpstreamUnderLoad(t *testing.T) {
 	t.Parallel()
-	upstream, nodes := startBreakers(t, 200)
+	upstream, nodes := startBreakers(t, 200) // a probe is due every 200 ms
 
 	ctx, stop := context.WithCancel(t.Context())
 	load := harness.Load{Count: 50_000, Rate: 100} // more than the test needs
@@ -168,7 +169,7 @@ func TestBreakersFollowUpstreamUnderLoad(t *testing.T) {
 // An operator opens the breakers of all nodes through one of them, and ends that through another.
 func TestBreakerOverrideHoldsForCluster(t *testing.T) {
 	t.Parallel()
-	upstream, nodes := startBreakers(t, 1000)
+	upstream, nodes := startBreakers(t, 1000) // open_ms plays no part in an override
 
 	waitForStatus := func(status int) {
 		t.Helper()

@@ -8,7 +8,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// A node that crashes may not have sent its last invalidations.
+// A node that crashes may not have sent its last invalidations. So its peers must revalidate what they have stored,
+// although it would stay fresh for an hour.
 func TestCrashOfAMemberMarksResponsesAsStale(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {

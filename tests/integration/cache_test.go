@@ -130,6 +130,7 @@ func TestCacheCollapsesRequestsAndOutlivesItsUpstream(t *testing.T) {
 		all.Wait()
 	}
 
+	// The three nodes do not share their caches, so each has to ask the upstream once.
 	requestAllAtOnce("cold")
 	if requests.Load() > 3 {
 		t.Errorf("the upstream got %d requests, want one from each node", requests.Load())
@@ -177,7 +178,7 @@ routes:
 	expectAdmin(t, node, "POST /cache/purge", `{"all": true}`, 202) // not durable while the node is alone
 
 	config.Join = node.Cluster().Own().Address
-	config.Server = "drain_delay_ms: 0, max_cache_bytes: 0"
+	config.Server = "drain_delay_ms: 0, max_cache_bytes: 0" // turns the cache off
 	withoutCache := startNode(t, config)
 	harness.WaitForMembers(t, []*harness.Node{node, withoutCache})
 

@@ -37,7 +37,7 @@ func TestNodeWithWrongClusterKeyStaysUnready(t *testing.T) {
 	node = harness.StartWithClock(t, withClusterKeys(config, newClusterKey), clock.Now)
 	waitForStolenTokenStatus(t, 503, node)
 
-	// It becomes ready once it has given up waiting for Redis.
+	// It becomes ready once it has given up waiting for Redis, which it does after 30 s.
 	clock.Set(time.Now().Add(time.Hour))
 	resp := node.Get("/ready")
 	if resp.Status != 200 || strings.Contains(node.Log.String(), "different cluster.secret_key") {
@@ -46,7 +46,7 @@ func TestNodeWithWrongClusterKeyStaysUnready(t *testing.T) {
 
 	// Redis reveals that the key is wrong.
 	relay.Open()
-	const record = "gateway:value:owner"
+	const record = "gateway:value:owner" // says which cluster key the data in Redis belongs to
 	testutil.Eventually(t, "the log names the way out", func() bool {
 		return strings.Contains(node.Log.String(), "delete "+record+" in Redis")
 	})
@@ -59,7 +59,8 @@ func TestNodeWithWrongClusterKeyStaysUnready(t *testing.T) {
 	waitForStolenTokenStatus(t, 200, node)
 }
 
-// The operator puts the right key behind a mistyped one, or skips the first step of a rotation on one node.
+// The operator puts the right key behind a mistyped one, or skips the first step of a rotation on one node. That node
+// can read Redis with its second key, but must not switch Redis to its first one, which the healthy node lacks.
 func TestNodeThatCannotJoinDoesNotChangeTheKeyInRedis(t *testing.T) {
 	t.Parallel()
 	config := nodeConfig(harness.StartRedis(t).Addr, privateRoute)

@@ -16,7 +16,8 @@ import (
 // burst is the limit of each route in [limitedConfig]. Nothing is refilled while a test runs.
 const burst = 32
 
-// limitedConfig has the routes /limited and /other, each with its own limit of [burst] requests.
+// limitedConfig has the routes /limited and /other, each with its own limit of [burst] requests. The limits are not
+// strict, so nodes may lease tokens.
 func limitedConfig(redis string, upstream *harness.Upstream) harness.Config {
 	return harness.Config{
 		Redis:    redis,
@@ -35,7 +36,8 @@ routes:
 	}
 }
 
-// noticeOutage sends requests for /other until the nodes notice that Redis is unavailable. All must be admitted.
+// noticeOutage sends five requests for /other to each node, because five failed calls in a row make a node give up on
+// Redis. It checks that all are admitted, and waits until the nodes use local limits.
 func noticeOutage(t *testing.T, nodes ...*harness.Node) {
 	t.Helper()
 	for _, node := range nodes {
@@ -132,7 +134,7 @@ func TestClusterLimitSurvivesRedisOutage(t *testing.T) {
 	redis.Stop()
 	noticeOutage(t, nodes...)
 
-	want := []int{burst / 3, burst / 3, burst / 3}
+	want := []int{burst / 3, burst / 3, burst / 3} // 10 of the 20 requests to each node
 	if got := admittedByEach(t, nodes, 20); !slices.Equal(got, want) {
 		t.Errorf("the nodes admitted %v without Redis, want %v", got, want)
 	}
@@ -209,7 +211,7 @@ func TestIsolatedNodeEnforcesItsShare(t *testing.T) {
 	harness.WaitForMembers(t, others)
 
 	// It sees only itself, but remembers that there were three nodes.
-	if got := admittedByEach(t, isolated, burst)[0]; got != burst/3 {
+	if got := admittedByEach(t, isolated, burst)[0]; got != burst/3 { // a third of 32, rounded down
 		t.Errorf("the isolated node admitted %d requests, want %d", got, burst/3)
 	}
 

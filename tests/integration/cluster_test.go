@@ -95,12 +95,12 @@ routes:
 	if got := slices.Sorted(maps.Keys(member)); !slices.Equal(got, wantFields) {
 		t.Errorf("got the fields %q, want %q", got, wantFields)
 	}
-	if member["version"] != "test" {
+	if member["version"] != "test" { // the version of all nodes of package harness
 		t.Errorf("got the version %v, want test", member["version"])
 	}
 
 	config, _ := member["config"].(map[string]any)
-	if config["loads"] != 1.0 || config["hash"] == "" || config["result"] != "ok" {
+	if config["loads"] != 1.0 || config["hash"] == "" || config["result"] != "ok" { // the start is the first load
 		t.Errorf("got the config %v, want 1 load, a hash and the result ok", config)
 	}
 	loadedAt, err := time.Parse(time.RFC3339Nano, fmt.Sprint(config["loaded_at"]))
@@ -115,15 +115,15 @@ routes:
 	}
 }
 
-// The gossip key is replaced in three steps, each on one node after the other. No message is lost,
-// and the nodes still notice when one of them leaves.
+// The gossip key is replaced in three steps, each on one node after the other. No message is lost, and the nodes still
+// notice when one of them leaves. A node encrypts with its first key, and decrypts with all of them.
 func TestGossipKeyIsReplacedByReload(t *testing.T) {
 	t.Parallel()
 	const next = "the-second-key-for-all-nodes"
 	nodes := harness.StartCluster(t, 3, harness.Config{})
 
 	secretKeys := []string{
-		`"one-key-for-all-nodes"`, // at the start
+		`"one-key-for-all-nodes"`, // at the start, from harness.Config
 		`["one-key-for-all-nodes", "` + next + `"]`,
 		`["` + next + `", "one-key-for-all-nodes"]`,
 		`["` + next + `"]`,

@@ -24,7 +24,7 @@ func TestBlocksAndOverridesHoldOnAllNodes(t *testing.T) {
 	run := func(t *testing.T, config harness.Config) {
 		nodes := harness.StartCluster(t, 3, config)
 		harness.WaitForRedis(t, nodes...)
-		expectServedOutOf30(t, nodes, "ann", "pro", 5)
+		expectServedOutOf30(t, nodes, "ann", "pro", 5) // the quota of pro
 
 		// An override raises ann's quota, and leaves bob's as it is.
 		administer(t, nodes[0], "POST /overrides", `{"limit": "calls", "key": "ann", "number": 12}`)
@@ -84,6 +84,7 @@ func TestChangedRateIsRefilledOnce(t *testing.T) {
 		administer(t, nodes[0], "POST /overrides", body)
 	}
 
+	// ann has the rate of 5 a day, and bob that of pro, 8. Nothing is refilled during the test.
 	for user, plan := range map[string]string{"ann": "default", "bob": "pro"} {
 		sendRequests(t, nodes[1], 10, user, plan) // empties the bucket
 
@@ -105,7 +106,8 @@ func TestChangedRateIsRefilledOnce(t *testing.T) {
 	expectServedOutOf30(t, nodes, "bob", "pro", 8)
 }
 
-// In a quota by address, each plan has buckets of its own.
+// In a quota by address, each plan has buckets of its own. An override for the address must go on with the count in
+// that bucket, and not start from zero.
 func TestOverrideKeepsTheUsageInTheBucketOfAPlan(t *testing.T) {
 	t.Parallel()
 	const limit = "{name: calls, key_by: ip, quota: 3, per: month, by_plan: {pro: 10}}"
@@ -223,6 +225,8 @@ func TestLookupShowsNoOverrideThatHasEnded(t *testing.T) {
 	}
 }
 
+// The caller uses up an override that lasts 5 s. If its own limit of 5 has room, it may come back when the override
+// ends, and not only when the month ends or a token is refilled. The clock stands still.
 func TestRetryAfterIsTheEndOfAnOverrideThatRefuses(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -291,6 +295,7 @@ routes:
 	}
 }
 
+// An override without a duration lasts until the quota resets, in the time zone of that quota.
 func TestOverrideOfAQuotaEndsWithItsPeriod(t *testing.T) {
 	t.Parallel()
 	clock := testutil.NewClock(time.Date(2027, time.January, 31, 22, 0, 0, 0, time.UTC)) // 23:00 in Berlin
@@ -353,6 +358,7 @@ routes:
 	administer(t, node, "DELETE /overrides", `{"limit": "calls", "key": "ann"}`)
 }
 
+// A block also refuses a request that is already waiting, and that request is not billed.
 func TestBlockHitsQueuedRequests(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
@@ -393,7 +399,7 @@ func TestEveryUserInTheLogCanBeBlockedAndRevoked(t *testing.T) {
 	tests := []struct{ name, user string }{
 		{"accents", "évé"},
 		{"like a token", "eyJhbGciOiJIUzI1NiJ9.e30.abcd"},
-		{"long", strings.Repeat("a", 513)},
+		{"long", strings.Repeat("a", 513)}, // the log shortens names of more than 512 bytes (MaxNameBytes)
 		{"long and not ASCII", strings.Repeat("€", 1000)},
 		{"a no-break space", "e\u00a0ve"},
 		{"a zero-width space", "e\u200bve"},
@@ -504,7 +510,7 @@ routes:
 		"203.0.113.255":      403,
 		"203.0.114.0":        200,
 		"::ffff:203.0.113.1": 403,
-		"2001:db8::2":        403, // an IPv6 address stands for its network
+		"2001:db8::2":        403, // an IPv6 address stands for its /64, by default
 		"2001:db8:1::1":      200,
 		"192.0.2.1":          200, // only a user with this name is blocked
 	} {

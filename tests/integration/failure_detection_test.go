@@ -28,7 +28,8 @@ func startSettledPeers(t *testing.T, net *network, count int) (peers []*cluster.
 }
 
 // A crashed peer sends and receives nothing. Members that have left cannot confirm a suspicion, which must not delay
-// it. The order of probes is random, but the limit also holds for the worst order.
+// it. The order of probes is random, but the limit also holds for the worst order. A peer probes one member every
+// 0.7 s, and drops a member 4.2 s after a failed probe.
 func TestCrashIsNoticedWithin12Seconds(t *testing.T) {
 	tests := []struct{ size, left, crashed int }{
 		{size: 3, crashed: 1},
@@ -79,6 +80,8 @@ func TestStalledPeerStaysMember(t *testing.T) {
 			net := newNetwork(t)
 			peers := startSettledPeers(t, net, 5)
 
+			// A probe fails after 0.7 s, and the suspicion then lasts 4.2 s. So a stall of 4.5 s is nearly the longest
+			// that a peer can refute in time.
 			const lastPeer = 5
 			net.stall(lastPeer, 4500*time.Millisecond)
 			for range 1200 { // watch for 12 s, in which a crash would be noticed
@@ -123,12 +126,13 @@ func TestStateCrossesBrokenLink(t *testing.T) {
 			if !allSee(peers, 3) {
 				t.Fatalf("the peers see %v members, want 3", sizes(peers))
 			}
-			breakers[0].Tick() // renews the report
+			breakers[0].Tick() // renews the report, which would expire after 30 s
 			return hasReportOfFirst(breakers[1])
 		})
 	})
 }
 
+// A peer whose clock is off by more than 5 s, in either direction, is shown with that offset and causes one warning.
 func TestWrongClockIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork(t)
@@ -150,18 +154,18 @@ func TestWrongClockIsReported(t *testing.T) {
 			wantOffset   time.Duration
 			wantWarnings int // so far
 		}{
-			{offset: 4 * time.Second, wantOffset: 0, wantWarnings: 0}, // too little to be reported
+			{offset: 4 * time.Second, wantOffset: 0, wantWarnings: 0}, // up to 5 s (maxClockOffset) count as 0
 			{offset: 15 * time.Minute, wantOffset: 15 * time.Minute, wantWarnings: 1},
 			{offset: 0, wantOffset: 0, wantWarnings: 1},
 			{offset: -6 * time.Second, wantOffset: -6 * time.Second, wantWarnings: 2},
 		}
 		for _, step := range steps {
 			clock.Set(time.Now().Add(step.offset))
-			time.Sleep(time.Minute)
+			time.Sleep(time.Minute) // the observer reads the other clock in the responses to its probes
 
 			// New metadata must not reset the offset.
 			skewed.SetMeta(func(meta *cluster.Meta) { meta.WithoutRedis = !meta.WithoutRedis })
-			time.Sleep(200 * time.Millisecond)
+			time.Sleep(200 * time.Millisecond) // two rounds of gossip
 
 			if got := observer.Members()[1].ClockOffset; got != step.wantOffset {
 				t.Errorf("clock off by %s: got %s, want %s", step.offset, got, step.wantOffset)

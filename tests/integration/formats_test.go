@@ -292,7 +292,7 @@ func replay(t *testing.T, recorded recording, meta string, messages [][]byte) (*
 	for i, message := range messages {
 		// Messages can overtake each other. But the node handles them one at a time, so it has handled this message
 		// when it confirms an empty commit that is attached to it.
-		commit := 1<<20 + i
+		commit := 1<<20 + i // far above the IDs in the recorded messages
 		peer.send(slices.Concat(message, encode("maps", encode(1, kindChanges, recorded.Name, commit))))
 		peer.await(t, "the node has handled a message", kindConfirm, string(encode(commit)))
 	}

@@ -94,6 +94,8 @@ routes:
 	return node, upstream
 }
 
+// A user has a burst of 3, and gets one token back each hour. So both the reset after one request and the wait after a
+// denial are about 3600 s.
 func TestUserRateLimitTellsClientsWhatIsLeft(t *testing.T) {
 	t.Parallel()
 	node, _ := startWithUserAndGlobalLimit(t)
@@ -148,8 +150,8 @@ func TestGlobalRateLimitRevealsOnlyRetryAfter(t *testing.T) {
 		"Ratelimit":             absent,
 	})
 
-	isExact := node.Metrics().LateChecks() == 0 // on a busy machine, Redis may not have decided every request
-	if got := upstream.Count(); isExact && got != 20 {
+	isExact := node.Metrics().LateChecks() == 0        // on a busy machine, Redis may not have decided every request
+	if got := upstream.Count(); isExact && got != 20 { // the burst of the global limit
 		t.Errorf("the upstream received %d requests, want 20", got)
 	}
 	if got := node.Get("/health").Status; got != 200 {
@@ -161,7 +163,7 @@ func TestInvalidRequestIDIsReplaced(t *testing.T) {
 	t.Parallel()
 	node, _ := startWithUserAndGlobalLimit(t)
 
-	resp := node.Get("/free/x", "X-Request-ID", "no spaces")
+	resp := node.Get("/free/x", "X-Request-ID", "no spaces") // the space makes it invalid
 
 	id := resp.Header.Get("X-Request-Id")
 	if !regexp.MustCompile(`^[0-9a-f]{32}$`).MatchString(id) {

@@ -78,7 +78,7 @@ func startNode(t *testing.T, config harness.Config) *harness.Node {
 	return node
 }
 
-// startNodeFromYAML is like [startNode], for a file that has [adminToken].
+// startNodeFromYAML is like [startNode], for the text of a file that has [adminToken].
 func startNodeFromYAML(t *testing.T, file string) *harness.Node {
 	t.Helper()
 	node := harness.Start(t, file)
@@ -156,7 +156,8 @@ func waitForDivisor(t *testing.T, nodes []*harness.Node) {
 	}
 }
 
-// countAdmitted sends requests to the nodes in turn and returns how many were admitted. None may fail.
+// countAdmitted sends requests to the nodes in turn and returns how many were admitted. It fails the test if a status
+// is neither 200 nor 429.
 func countAdmitted(t *testing.T, nodes []*harness.Node, path string, requests int) (admitted int) {
 	t.Helper()
 	for i := range requests {
@@ -186,7 +187,9 @@ func expectAdmin(t *testing.T, node *harness.Node, request, body string, want in
 	return resp.Body
 }
 
-// administer is like [expectAdmin] for a request that must get a 200, and that all nodes must have confirmed.
+// administer sends a request such as "POST /overrides" to the admin port, and returns the body. It fails the test
+// unless the status is 200 and all nodes have confirmed the change. So the change is in effect everywhere when it
+// returns.
 func administer(t *testing.T, node *harness.Node, request, body string) string {
 	t.Helper()
 	response := expectAdmin(t, node, request, body, http.StatusOK)
@@ -257,7 +260,7 @@ func waitForStolenTokenStatus(t *testing.T, status int, nodes ...*harness.Node) 
 	}
 }
 
-// getAs requests /a with the token of a user who has a plan.
+// getAs requests /a from 127.0.0.1, with a token that has the user as its subject and the plan as its claim "plan".
 func getAs(t *testing.T, node *harness.Node, user, plan string) harness.Response {
 	t.Helper()
 	return node.Get("/a", "Authorization", nodetest.TokenWith(t, map[string]any{"sub": user, "plan": plan}))
@@ -301,7 +304,8 @@ type usageRow struct {
 	Used       int
 }
 
-// listUsage returns the usage of the limit "calls", which is what its callers are billed for.
+// listUsage returns the usage of the limit "calls", which is what its callers are billed for. The list begins with the
+// heaviest caller. The test fails unless the status is 200.
 func listUsage(tb testing.TB, node *harness.Node, query string) (list usageList) {
 	tb.Helper()
 	resp := node.For(tb).AdminRequest(http.MethodGet, "/limits/calls/usage?"+query, "")
@@ -350,7 +354,7 @@ func newRedisClient(t *testing.T, config redisclient.Config) *redisclient.Client
 	return client
 }
 
-// redisAt returns the settings for a single server, with the longest timeout that a configuration file allows.
+// redisAt returns the settings for a single server, with a timeout of a second, the longest that a file allows.
 func redisAt(addr string) redisclient.Config {
 	config := redisclient.DefaultConfig()
 	config.Addrs = []string{addr}
@@ -358,7 +362,8 @@ func redisAt(addr string) redisclient.Config {
 	return config
 }
 
-// reliableRedisAt is for tests that count exactly, so that no call may time out when the machine stalls.
+// reliableRedisAt is like [redisAt] with a timeout of a minute. It is for tests that count exactly, so that no call may
+// time out when the machine stalls.
 func reliableRedisAt(addr string) redisclient.Config {
 	config := redisAt(addr)
 	config.TimeoutMS = noTimeout
@@ -414,7 +419,7 @@ func gatherMetrics(t *testing.T, registry *prometheus.Registry) harness.Samples 
 	return harness.ParseMetrics(text.String())
 }
 
-// openBreaker adds a backend to a group, and lets requests fail until its breaker opens.
+// openBreaker adds a backend to a group, and opens its breaker with five failures, the default threshold.
 func openBreaker(group *breaker.Group, name string) {
 	backend := group.Add(breaker.Backend{Name: name, Config: breaker.DefaultConfig()})
 	for range breaker.DefaultConfig().Failures {

@@ -46,7 +46,9 @@ func startGoHTTP2(t *testing.T) string {
 	return upstream.Addr
 }
 
-// One client cannot make an HTTP/2 upstream unavailable to the others, whatever it sends.
+// One client cannot make an HTTP/2 upstream unavailable to the others, whatever it sends. Clients share the gateway's
+// connections to it, so the attacker tries to use up their flow-control window and their streams, or to get them
+// closed.
 func TestClientCannotBlockHTTP2Upstream(t *testing.T) {
 	t.Parallel()
 	for name, start := range map[string]func(*testing.T) string{"Go": startGoHTTP2, "Node.js": startNodeJS} {
@@ -73,7 +75,7 @@ routes:
 				attack.Go(func() {
 					for range 20 {
 						attackWith(ctx, node, "/", "", manyFields()...)
-						givenUp, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
+						givenUp, cancel := context.WithTimeout(ctx, 20*time.Millisecond) // /slow takes a second
 						attackWith(givenUp, node, "/slow", "")
 						cancel()
 					}
@@ -120,7 +122,8 @@ func attackWith(ctx context.Context, node *harness.Node, path, body string, fiel
 	}
 }
 
-// manyFields returns the names of more header fields than Node.js accepts.
+// manyFields returns the names of 140 header fields: more than the 128 that Node.js accepts, and fewer than the 200
+// that the gateway does.
 func manyFields() []string {
 	var names []string
 	for i := range 140 {

@@ -27,7 +27,8 @@ func TestDeletionSays404OnlyIfRedisLacksTheKey(t *testing.T) {
 }
 
 // Two nodes rotate the same key, one after the other. The later rotation wins, although its node has not heard of the
-// earlier one, and although the clock of the other node is an hour ahead.
+// earlier one, and although the clock of the other node is an hour ahead. Without an overlap, a rotation ends the
+// previous secret at once.
 func TestRotationFollowsOneThatOnlyRedisHas(t *testing.T) {
 	t.Parallel()
 	config := nodeConfig(harness.StartRedis(t).Addr, privateRoute)

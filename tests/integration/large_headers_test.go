@@ -19,7 +19,7 @@ func startLargeLogin(t *testing.T) string {
 	upstream := harness.StartUpstream(t)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.RawQuery == "huge" {
-			w.Header().Set("Location", "/"+strings.Repeat("x", 250<<10)) // nearly all that a gateway accepts
+			w.Header().Set("Location", "/"+strings.Repeat("x", 250<<10)) // a gateway accepts 256 KiB
 			return
 		}
 		for i := range largeCookies {
@@ -29,7 +29,8 @@ func startLargeLogin(t *testing.T) string {
 	return upstream.URL
 }
 
-// checkLargeHeaders sends almost server.max_header_bytes through the proxy at addr to [startLargeLogin].
+// checkLargeHeaders sends almost the default server.max_header_bytes of 16,384 through the proxy at addr to
+// [startLargeLogin]. It checks that all cookies of the response arrive.
 func checkLargeHeaders(t *testing.T, addr string) {
 	t.Helper()
 

@@ -136,7 +136,7 @@ func (l *testLimiter) decide(checks int, buckets ...limiter.Bucket) (allowed, by
 	return allowed, byRedis
 }
 
-// hourly returns a limit that refills one token per hour, which is never during a test. Redis decides
+// hourly returns a limit with this burst that refills one token per hour, which is never during a test. Redis decides
 // each check.
 func hourly(id string, burst int) *limiter.Limit {
 	return &limiter.Limit{ID: id, Scope: limiter.ScopeUser, Rate: 1, Capacity: burst, Period: time.Hour, Strict: true}
@@ -168,8 +168,8 @@ type outage struct {
 	servers    []*harness.Redis // the server that has each bucket after the recovery
 }
 
-// checkOutage sends requests before, during and after an outage. All of them must pass, and each must
-// be charged to all buckets once.
+// checkOutage sends 20 requests each before, during and after an outage, and a few until the limiter notices it. The
+// buckets must have room for them. All requests must pass, and each must be charged to all buckets once.
 //
 // Whether Redis has charged a check that failed or timed out cannot be known. So the bounds differ by
 // the few checks until the limiter stops asking Redis.

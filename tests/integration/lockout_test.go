@@ -29,7 +29,7 @@ func (*testLockout) CountCall(error) {}
 
 func (*testLockout) CountCheck(limiter.Source, time.Duration) {}
 
-// startLockout runs the lockout of a node until the test ends.
+// startLockout runs the lockout of a node until the test ends. The node believes that the cluster has three members.
 func startLockout(t *testing.T, config redisclient.Config) *testLockout {
 	t.Helper()
 	return startLockoutWithDialer(t, config, nil)
@@ -149,6 +149,8 @@ func TestRedisLearnsTheRealNumberOfFailuresOfAnOutage(t *testing.T) {
 	})
 }
 
+// A caller may fail six times. A node without Redis does not know the caller's count, so it must refuse a refund, and
+// still report its own failure later.
 func TestRefundWithoutRedisErasesNoFailures(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
@@ -159,7 +161,7 @@ func TestRefundWithoutRedisErasesNoFailures(t *testing.T) {
 		other.login("ann", lockout.Failed)
 	}
 
-	// Without Redis, the other node sees the sixth failure, and refuses to refund all six.
+	// The node without Redis sees the sixth failure, and refuses to refund all six.
 	cutOff.isLocal.Store(true)
 	cutOff.login("ann", lockout.Failed)
 	_, err := cutOff.Refund(failuresOf("ann"), 6)
@@ -202,7 +204,7 @@ func TestRefundSurvivesARestartOfRedis(t *testing.T) {
 	config := reliableRedisAt(server.Addr)
 	first := startLockout(t, config)
 	second := startLockout(t, config)
-	for range 6 {
+	for range 6 { // all the allowed failures, which locks ann out
 		first.login("ann", lockout.Failed)
 	}
 
@@ -250,8 +252,9 @@ func (c distantConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// Concurrent logins are pipelined. With a round trip each, these would take two seconds, and half of them would exceed
-// the longest redis.timeout_ms. The test is not parallel, so that the logins start together.
+// Concurrent logins are pipelined, up to 128 in one round trip. With a round trip of 30 ms each, 500 logins would keep
+// the 16 connections of the pool busy for about a second, which is the longest redis.timeout_ms. The test is not
+// parallel, so that the logins start together.
 func TestDistantRedisDecidesManyLoginsAtOnce(t *testing.T) {
 	var roundTrips atomic.Int64
 	config := reliableRedisAt(harness.StartRedis(t).Addr)
@@ -271,7 +274,7 @@ func TestDistantRedisDecidesManyLoginsAtOnce(t *testing.T) {
 	}
 	all.Wait()
 
-	if got := roundTrips.Load(); got > 100 {
+	if got := roundTrips.Load(); got > 100 { // far below one each, with room for handshakes and small batches
 		t.Errorf("500 logins took %d round trips, want at most 100", got)
 	}
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// startWithFullLogPipe starts a node whose log goes to a pipe that is full, and that nobody reads.
+// startWithFullLogPipe starts a node whose log goes to a pipe that is full, and that nobody reads. Its drain timeout of
+// ten minutes cannot end a stop that hangs, because the harness kills the process after 45 s.
 func startWithFullLogPipe(t *testing.T) (node *harness.Node, reader *os.File) {
 	t.Helper()
 	reader, writer, err := os.Pipe()

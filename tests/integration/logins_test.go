@@ -59,6 +59,7 @@ func TestNodesShareALockout(t *testing.T) {
 		return login(nodes[1], "right") == 429 && login(nodes[2], "right") == 429
 	})
 
+	// The operator refunds more failures than the five that an address may have.
 	testutil.Eventually(t, "an operator has ended the lockout", func() bool {
 		nodes[0].AdminRequest("POST", "/limits/login?key=127.0.0.1", `{"return": 1000}`)
 		return login(nodes[0], "right") == 200 && login(nodes[1], "right") == 200 && login(nodes[2], "right") == 200

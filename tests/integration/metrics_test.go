@@ -128,10 +128,10 @@ func TestReloadRemovesSeriesOfDeletedRoutes(t *testing.T) {
 
 	deleted := []string{
 		`="/dead"`,
-		`="127.0.0.1:1"`,
+		`="127.0.0.1:1"`, // the upstream of /dead
 		`="/checked"`,
 		`="/stored"`,
-		`="` + node.checked + `"`,
+		`="` + node.checked + `"`, // the upstream of /checked
 		`source="jwks"`,
 	}
 	for _, label := range deleted {
@@ -146,7 +146,7 @@ func TestReloadRemovesSeriesOfDeletedRoutes(t *testing.T) {
 	text, _, _ = strings.Cut(text, "  - path: /checked")
 	node.Replace(text)
 	testutil.Eventually(t, "the node has reloaded", func() bool {
-		return node.Metrics().Sum("gateway_config_info", `loads="2"`) == 1
+		return node.Metrics().Sum("gateway_config_info", `loads="2"`) == 1 // the start is the first load
 	})
 
 	for line := range strings.Lines(node.metricsPage(t)) {

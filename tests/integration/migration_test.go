@@ -52,18 +52,18 @@ func TestMigrationFromKong(t *testing.T) {
 		upstreamGets("X-Consumer-ID", "1")
 
 	example.get("/catalogue").hasStatus(404)
-	example.send("POST", "/catalog", noBody).hasStatus(405)
+	example.send("POST", "/catalog", noBody).hasStatus(405) // the route allows only GET
 	example.get("/catalog/../orders").hasStatus(400)
-	example.get("/metrics").hasStatus(404)
+	example.get("/metrics").hasStatus(404) // the example moves it to the admin port
 
 	// The gateway does not look for a key where Kong does.
 	example.get("/orders/7").hasStatus(401)
 	example.get("/orders/7", "apikey: example-key-of-acme").hasStatus(401)
 	example.get("/orders/7?apikey=example-key-of-acme").hasStatus(401)
-	example.get("/orders/7", guestKey).hasStatus(403)
+	example.get("/orders/7", guestKey).hasStatus(403) // a valid key without the scope "partners"
 	example.send("POST", "/orders", mebibyte+1, acmeKey).hasStatus(413)
 
-	// Both keys of the consumer share five requests.
+	// Both keys of the consumer share five requests. The route replaces /orders by /v1.
 	example.get("/orders/7", acmeKey, "X-Consumer-Username: root", "X-Consumer-Groups: admins").
 		reaches("orders", "/v1/7").
 		upstreamGets("X-Consumer-Username", "acme").
@@ -78,7 +78,7 @@ func TestMigrationFromKong(t *testing.T) {
 	example.get("/orders/", secondAcmeKey).reaches("orders", "/v1/")
 	example.get("/orders/7", secondAcmeKey).hasStatus(429).clientGets("Retry-After", "12") // 60 s / 5
 
-	example.clock.Advance(12 * time.Second)
+	example.clock.Advance(12 * time.Second) // refills one token
 	example.get("/orders/7", acmeKey).hasStatus(200)
 	example.get("/orders/7", acmeKey).hasStatus(429)
 }
@@ -116,7 +116,7 @@ func TestMigrationOfAPIKeys(t *testing.T) {
 		upstreamGets("X-Consumer-Username", "acme").
 		upstreamGets("apikey", "")
 	example.get("/orders/7", secondAcmeKey).upstreamGets("X-Consumer-Username", "acme")
-	example.get("/orders/7", guestKey).hasStatus(403)
+	example.get("/orders/7", guestKey).hasStatus(403) // a valid key without the scope "partners"
 	example.get("/orders/7?apikey=example-key-of-acme").reaches("orders", "/v1/7")
 	example.get("/orders/7", "apikey: unknown").hasStatus(401)
 }
@@ -136,7 +136,7 @@ func TestMigrationFromTraefik(t *testing.T) {
 		clientGets("X-Frame-Options", "DENY")
 	example.send("POST", "/upload", 4*mebibyte+1).reaches("shop", "/upload") // above the gateway's default limit
 	example.get("/apiary").reaches("shop", "/apiary")
-	example.get("/internal/users").hasStatus(403)
+	example.get("/internal/users").hasStatus(403) // only for 10.0.0.0/8
 	example.get("//internal/users").hasStatus(400)
 	example.get("/a/../basket").hasStatus(400)
 	example.get("/basket", "Host: other.example.com").hasStatus(404)
@@ -170,7 +170,7 @@ func TestMigrationFromTraefik(t *testing.T) {
 		t.Errorf("the login service received %d requests, want the burst of 10 and the one above the limit", got)
 	}
 
-	example.clock.Advance(2 * time.Second)
+	example.clock.Advance(2 * time.Second) // refills two tokens
 	example.get("/api/users").hasStatus(401)
 	example.get("/api/users", session).hasStatus(200)
 }
@@ -193,7 +193,7 @@ func TestMigrationFromNginx(t *testing.T) {
 		example.get("/a/../basket").hasStatus(200)
 		example.get("/basket", "Host: other.example.com").hasStatus(200)
 		example.get("/basket", "X_Debug: 1", "X-User: root").upstreamGets("X_Debug", "").upstreamGets("X-User", "root")
-		example.get("/account/me", "Cookie: session=expired").hasStatus(500)
+		example.get("/account/me", "Cookie: session=expired").hasStatus(500) // the login service redirects
 
 		checkSameAsNginx(example)
 	})
@@ -203,6 +203,7 @@ func TestMigrationFromNginx(t *testing.T) {
 		example := newMigrationExample(t)
 		example.startGateway(documentedExample(t, "migrate/nginx.md", "After", "yaml"))
 
+		// A 400 is for a path that an upstream could read as another one, such as that of a protected route.
 		example.get("/api/orders").reaches("orders", "/v2")
 		example.get("/internal").hasStatus(403)
 		example.get("//internal/users").hasStatus(400)

@@ -86,6 +86,9 @@ func TestPeersFormClusterInAnyOrder(t *testing.T) {
 // However long a partition has lasted, the peers find each other again, usually within 20 seconds.
 func TestClusterMergesAfterPartition(t *testing.T) {
 	var times []time.Duration
+
+	// The shortest partition ends within a suspicion, which lasts 4.2 s. In the longest, the peers have been lost for
+	// more than the 10 minutes for which a failed member counts as known.
 	for _, duration := range []time.Duration{3 * time.Second, time.Minute, 30 * time.Minute} {
 		t.Run(duration.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { times = append(times, splitAndMerge(t, duration)) })
@@ -136,7 +139,7 @@ func TestClusterMergesWithoutSeed(t *testing.T) {
 
 		net.Partition(map[string]int{address(3): 1}) // cuts the third peer off
 		waitWithin(t, 30*time.Second, "each sees only itself", func() bool { return allSee(pair, 1) })
-		time.Sleep(10 * time.Minute)
+		time.Sleep(10 * time.Minute) // as long as a failed member counts as known (failedTTL)
 
 		net.Partition(nil)
 		took := waitWithin(t, usualConvergence, "both see two members again", func() bool { return allSee(pair, 2) })
@@ -168,6 +171,8 @@ func TestPeersNoticeLeave(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
+		// A second is too short to notice a failure, which takes over 4 s. So the others have heard of the leave.
 		waitWithin(t, time.Second, "the others see two members", func() bool { return allSee(others, 2) })
 		if len(received) != 1 || <-received != "the last" {
 			t.Error("the last message of the peer that left is lost")
@@ -179,7 +184,7 @@ func TestPeersNoticeLeave(t *testing.T) {
 
 		// A stranger without a join list gets the same address. Nobody contacts it.
 		next := net.startPeer(t, 3)
-		time.Sleep(10 * time.Minute)
+		time.Sleep(10 * time.Minute) // peers try lost addresses again every 15 s
 		if next.Size() != 1 || !allSee(others, 2) {
 			t.Errorf("the others joined the next peer at the address: it sees %d members, they see %v",
 				next.Size(), sizes(others))
@@ -232,6 +237,7 @@ func TestPeersThatLeftAreNotExpected(t *testing.T) {
 	})
 }
 
+// Probes and anti-entropy never stop, so they must be cheap. The 2,000 bytes are a budget, not a setting.
 func TestIdlePeerSendsAtMost2000BytesASecond(t *testing.T) {
 	const size, duration = 9, 2 * time.Minute
 	synctest.Test(t, func(t *testing.T) {

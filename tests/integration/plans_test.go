@@ -128,7 +128,8 @@ func (c *planCluster) expectAdmitted(t *testing.T, table map[string]map[string]i
 	}
 }
 
-// Each plan gets the numbers of [planTable] on each route. A request for /export costs 10, so it gets a tenth.
+// Each plan gets the numbers of [planTable] on each route, of 60 requests that are in progress at once. A request for
+// /export costs 10, so it gets a tenth, rounded down. trial gets the number of the limit itself.
 func TestTableOfPlansAndRoutes(t *testing.T) {
 	t.Parallel()
 	cluster := startPlanCluster(t)
@@ -150,13 +151,14 @@ func TestTableOfPlansAndRoutesWithoutRedis(t *testing.T) {
 	cluster.redis.Stop()
 	for _, node := range cluster.nodes {
 		testutil.Eventually(t, "the node notices the outage", func() bool {
-			node.Get("/lookup", callerWithPlan(t, "other")...)
+			node.Get("/lookup", callerWithPlan(t, "other")...) // a user whose requests are not counted below
 			return node.Ready().Limits == "local"
 		})
 	}
 
 	// Each node admits a third of a rate (/search) and of a concurrency limit (/render), so these numbers stay as they
 	// are. Of a quota (/lookup and /export), the nodes admit 5 % together, but at least one request each.
+	// Only the 600 of office are enough for more than that.
 	const all, onePerNode = requestsPerCell, 3
 	cluster.expectAdmitted(t, map[string]map[string]int{
 		"trial":   {"/search": 3, "/lookup": onePerNode, "/export": onePerNode, "/render": 3},

@@ -8,7 +8,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// Parallel clients keep trying on all nodes while one upstream is down. They pay only for the other upstream.
+// Parallel clients keep trying on all nodes while one upstream is down. They pay only for the other upstream. A request
+// that never reaches its upstream is refunded.
 func TestOutageUsesNoQuota(t *testing.T) {
 	t.Parallel()
 	const clients, failuresEach = 6, 25 // 150 failures would use up the small quotas

@@ -150,7 +150,7 @@ func TestQuotaScriptRollsBackCalls(t *testing.T) {
 
 		used := int64(ignored)
 		if len(result) > 0 {
-			taken := result[3]
+			taken := result[3] // after the time, whether the quota had room, and whether all had
 			refunded := result[4]
 			used = taken - refunded
 		}
@@ -231,13 +231,14 @@ func TestQuotaScriptIsAllOrNothing(t *testing.T) {
 	}
 }
 
-// Redis stops checking its memory once a script has written anything, so the order of the commands matters.
+// Redis stops checking its memory once a script has written anything, so the order of the commands matters. The first
+// write must be one that a full Redis refuses, or the script would keep adding keys.
 func TestFullRedisRefusesTheQuotaScript(t *testing.T) {
 	t.Parallel()
 	harness.RequireRealRedis(t, "a full Redis")
 
 	server := harness.StartRedis(t)
-	server.Configure("maxmemory-policy", "noeviction", "maxmemory", "1")
+	server.Configure("maxmemory-policy", "noeviction", "maxmemory", "1") // one byte, so Redis is full
 
 	script := readScript(t, "quota/receipts.lua", "quota/quota.lua")
 	arg := `{"Quota": 1000, "TTL": 3600, "Need": 1, "Receipt": {"ID": 1, "KeepFrom": 1}}`

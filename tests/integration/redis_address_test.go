@@ -67,7 +67,8 @@ func startMovingRedis(t *testing.T, protocol string) *movingRedis {
 	}
 }
 
-// openBreaker reports the error of call until Redis counts as down.
+// openBreaker reports the error of call until Redis counts as down. That takes five failures. The test fails if they do
+// not open the breaker.
 func (m *movingRedis) openBreaker(call func() error) {
 	m.t.Helper()
 	for range redisclient.FailuresToOpen {
@@ -104,7 +105,7 @@ func TestClientLeavesFullRedisWhoseAddressHasMoved(t *testing.T) {
 			t.Parallel()
 			moving := startMovingRedis(t, protocol)
 
-			moving.old.Configure("maxmemory", "1")
+			moving.old.Configure("maxmemory", "1") // one byte, so Redis is full and refuses writes
 			moving.openBreaker(moving.write)
 			if moving.health.Recover(t.Context()) {
 				t.Fatal("a full Redis counts as available")
@@ -140,7 +141,7 @@ func TestSubscriptionLeavesFullRedisWhoseAddressHasMoved(t *testing.T) {
 	defer cancel()
 	testutil.Eventually(t, "the old server has the subscription", hasSubscriber(moving.old))
 
-	moving.old.Configure("maxmemory", "1")
+	moving.old.Configure("maxmemory", "1") // one byte, so Redis is full and refuses writes
 	moving.openBreaker(moving.write)
 	moving.move()
 	moving.health.Recover(t.Context())

@@ -31,7 +31,7 @@ func TestFlushedRedisAllowsNoMoreRequests(t *testing.T) {
 	if err := redis.Client.FlushAll(t.Context()).Err(); err != nil {
 		t.Fatal(err)
 	}
-	after := rateLimiter.allow(2*burst, bucket)
+	after := rateLimiter.allow(2*burst, bucket) // only the other half of the burst may pass
 
 	if before != burst/2 || after != burst/2 {
 		t.Errorf("%d requests passed before and %d after the buckets were deleted, want %d each",

@@ -245,6 +245,7 @@ func testMissingScriptIsSentAgain(t *testing.T, shards *redisCluster) {
 // A limiter leases tokens, so that most requests need no round trip. The size of a lease depends on the requests per
 // second, so its clock stands still.
 func testLeasesSaveRoundTrips(t *testing.T, shards *redisCluster) {
+	// Without leases, each check would run a script. Any bound far below that shows that leases are used.
 	const checks, fewScripts = 1000, 200
 	rateLimiter := startLimiterWithClock(t, shards.clientConfig(), testutil.NewClock(time.Now()).Now)
 	rateLimiter.waitForRedis()
@@ -317,7 +318,7 @@ func testSlotIsHalfMoved(t *testing.T, shards *redisCluster) {
 	defer shards.do(2, "cluster", "setslot", slot, "stable")
 	defer shards.do(1, "cluster", "setslot", slot, "stable")
 
-	// These errors are four times as many as would otherwise mean an outage.
+	// These 20 errors are four times as many as would otherwise mean an outage.
 	if _, byRedis := rateLimiter.decide(4*redisclient.FailuresToOpen, stuck); byRedis > 0 {
 		t.Fatalf("Redis has decided %d requests, so the slot causes no errors", byRedis)
 	}
@@ -358,7 +359,8 @@ func testMasterIsKilled(t *testing.T, shards *redisCluster) {
 			shards.servers[0].Stop()
 		},
 		end: func() {
-			// Three of the limiter's probes reach a healthy master. They must not end the outage.
+			// Three good probes in a row would end an outage (probesToClose). These reach only the healthy masters,
+			// so they must not.
 			returns := rateLimiter.Metrics().Sum("gateway_limiter_mode_switches_total", `to="redis"`)
 			probes := regexp.MustCompile(`cmdstat_incr:calls=\d+`)
 			for range 3 {
@@ -384,7 +386,7 @@ func TestFailedShardDoesNotFailOtherCalls(t *testing.T) {
 
 	servers := harness.StartRedisCluster(t, masters,
 		"--cluster-require-full-coverage", "no",
-		"--cluster-node-timeout", "3000")
+		"--cluster-node-timeout", "3000") // ms until the others give up on a master
 	healthy := servers[0]
 	servers[2].Stop()
 	testutil.Eventually(t, "the cluster has given up on its last master", func() bool {

@@ -36,7 +36,8 @@ func TestRateLimitSurvivesRedisOutage(t *testing.T) {
 }
 
 // checkGatewayOutage takes two nodes through an outage of Redis. It counts what a limit of 40 requests admits before,
-// during and after the outage, while two clients keep another route busy.
+// during and after the outage, while two clients keep another route busy. It checks that 10 pass before the outage, and
+// 20 to 30 during it. Afterwards, Redis must know of those.
 func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeoutMS int, fault outage) {
 	t.Helper()
 	const burst, load = 40, 150

@@ -81,7 +81,7 @@ routes:
 	addKey(t, first, `{"name": "shop"}`)
 	first.AdminRequest("GET", "/keys", "")
 	revocations := redis.Client.Keys(t.Context(), "*:map:revocations:*").Val()[0]
-	redis.Client.HSet(t.Context(), revocations, "", "1", "forged", "x")
+	redis.Client.HSet(t.Context(), revocations, "", "1", "forged", "x") // the field "" is the digest
 
 	// A rate, a quota with its list of callers, and a concurrency limit.
 	first.Get("/a")
@@ -90,14 +90,15 @@ routes:
 	expectAdmin(t, second, "GET /limits/"+url.PathEscape("/a|ip/quota-month")+"/usage", "", 200)
 	second.Get("/b").CheckStatus(t, "/b", 200)
 
-	// A request leaves the queue of a rate limit. The other nodes get a message about that.
+	// A request leaves the queue of a rate limit. The other nodes get a message about that. The first request takes the
+	// only token, and the next one is due in 432 s, which is within wait_ms.
 	first.Get("/queue")
 	queued, _ := nodetest.Dial(t, first, "GET /queue HTTP/1.1\r\nHost: a\r\n\r\n")
 	testutil.Eventually(t, "a request waits for a token", nodetest.IsWaiting(first, 1))
 	_ = queued.Close()
 
 	// A permit passes from one request to a queued one.
-	upstream.Fail("delay_ms=600000")
+	upstream.Fail("delay_ms=600000") // so a request holds its permit until its client leaves
 	served := upstream.Count()
 	holder, _ := nodetest.Dial(t, second, "GET /permits HTTP/1.1\r\nHost: a\r\n\r\n")
 	testutil.Eventually(t, "a request holds the permit", func() bool { return upstream.Count() > served })

@@ -231,6 +231,8 @@ func compareScript(t *testing.T, run scriptRunner) {
 				buckets[i].renewedAt = got[0]
 
 				wantUntilFull := time.Duration(buckets[i].used) * tokenInterval
+
+				// An hour is a tenth of a token, and allows for the time that the test takes.
 				if taken != want[i] || (untilFull-wantUntilFull).Abs() > time.Hour {
 					t.Fatalf("seed %d, step %d, burst %d, bucket %d of %s, %+v: "+
 						"the script took %d tokens and the bucket is full in %s; want %d, and %d tokens used",
@@ -330,6 +332,8 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 				}
 
 				untilFull := time.Duration(second[microsUntilFull]) * time.Microsecond
+
+				// An hour is a tenth of a token, and allows for the time that the test takes.
 				if (untilFull - tokenInterval).Abs() > time.Hour {
 					t.Errorf("the bucket is full in %s, want %s", untilFull, tokenInterval)
 				}
@@ -350,7 +354,7 @@ func TestSemaphoreAfterManipulation(t *testing.T) {
 	const granted, queued = 1, 2
 	acquire := func(t *testing.T, permit string) result {
 		t.Helper()
-		const permits, maxQueue, ttlSeconds = 1, 5, 3
+		const permits, maxQueue, ttlSeconds = 1, 5, 3 // the queue has room for both waiting requests
 		const held, released, renewed = 0, 0, 0
 
 		got := run(t, keys, []any{"node", permits, maxQueue, ttlSeconds, held, released, renewed, permit})

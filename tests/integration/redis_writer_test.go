@@ -24,7 +24,7 @@ func TestManipulatedRedisRecovers(t *testing.T) {
 
 	writers := map[string]func(redis.Pipeliner, string){
 		"a text":              text("x"),
-		"a long text":         text(strings.Repeat("x", 9<<20)),
+		"a long text":         text(strings.Repeat("x", 9<<20)), // the client accepts replies of up to 8 MiB
 		"not a number":        text("nan"),
 		"infinity":            text("inf"),
 		"a high number":       text("1.0e300"),
@@ -64,7 +64,7 @@ routes:
 	testutil.Eventually(t, "Redis has a value of each kind", func() bool {
 		node.Get("/limited")
 		keys = server.Client.Keys(t.Context(), "*").Val()
-		return len(keys) >= 4
+		return len(keys) >= 4 // such as the revocations, the audit log, the probe and a bucket
 	})
 
 	const untouched = "a key that no node uses" // keeps the manipulated value, for comparison
@@ -128,7 +128,7 @@ routes:
 	server.Client.Set(t.Context(), countKey, "1.0e300", 0)
 	node.Get("/a").CheckStatus(t, "with garbage as the count", 200)
 
-	server.Client.Set(t.Context(), countKey, "100000000000 0", 0) // tokens taken and refunded
+	server.Client.Set(t.Context(), countKey, "100000000000 0", 0) // taken (the maximum, MaxQuota) and refunded
 	node.Get("/a").CheckStatus(t, "with the highest possible usage", 429)
 
 	expectAdmin(t, node, "POST /limits/monthly", `{"return": 100000000000}`, 200)
@@ -161,7 +161,7 @@ func TestManipulatedSharedValueCountsAsMissing(t *testing.T) {
 	expectValue("after Put", "x")
 	key := server.Client.Keys(ctx, "*:a").Val()[0]
 
-	server.Client.Set(ctx, key, strings.Repeat("x", 9<<20), 0)
+	server.Client.Set(ctx, key, strings.Repeat("x", 9<<20), 0) // the client accepts replies of up to 8 MiB
 	expectValue("with a value that is too long", missing)
 
 	server.Client.Del(ctx, key)

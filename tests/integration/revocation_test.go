@@ -84,7 +84,7 @@ func TestGarbageInRedisIsReplaced(t *testing.T) {
 		{"set", hash, "another type"},
 		{
 			"hset", hash,
-			revocation, strings.Repeat("9", 28) + "forged",
+			revocation, strings.Repeat("9", 28) + "forged", // a value begins with a version of 28 characters
 			"", "no digest",
 			"short", "x",
 		},
@@ -123,7 +123,7 @@ routes:
 	clock := testutil.NewRunningClock()
 	node = startNodeWithClock(t, config, clock)
 
-	for range 30 { // more than the limit for failed logins
+	for range 30 { // more than the 20 failed logins a second after which an address gets a 429
 		node.Get("/private", "X-API-Key", key).CheckProblem(t, 503, "keys-unavailable")
 	}
 	waitForStolenTokenStatus(t, 503, node)
@@ -134,8 +134,8 @@ routes:
 	expectContains(t, "the list", expectAdmin(t, node, "GET /keys", "", 503), "not loaded")
 	expectContains(t, "a deletion", expectAdmin(t, node, "DELETE /keys/leaked", "", 202), `"durable": false`)
 
-	// After 30 s, the node becomes ready all the same, so that it can serve its open routes.
-	clock.Set(time.Now().Add(-time.Hour)) // however slow this machine is
+	// After 30 s (maxLoadingTime), the node becomes ready all the same, so that it can serve its open routes.
+	clock.Set(time.Now().Add(-time.Hour)) // the 30 s are not over, however slow this machine is
 	atFirst := node.Get("/ready")
 	atFirst.CheckStatus(t, "readiness at first", 503)
 	expectContains(t, "readiness at first", atFirst.Body, "starting")
@@ -165,13 +165,16 @@ func TestNewNodeWithoutRedisWaitsForRevocations(t *testing.T) {
 	first.AdminRequest("POST", "/auth/revocations", `{"user": "alice"}`)
 
 	gossip := harness.StartRelay(t, first.Cluster().Own().Address)
-	gossip.SetFault(harness.Slow, 1)
+	gossip.SetFault(harness.Slow, 1) // delays every reply by 200 ms
 	config.Join = gossip.Addr
 	token := nodetest.TokenWith(t, map[string]any{"sub": "alice"})
 
 	start := time.Now()
 	second := harness.Start(t, config.YAML())
 	got := second.Get("/private", "Authorization", token).Status
+
+	// A starting node gives up waiting after some seconds, so a start that a busy machine has held up proves nothing.
+	// It usually takes about a second.
 	if got != 401 && time.Since(start) < 2*time.Second { // on a busy machine, the node can give up
 		t.Errorf("the first request got status %d, want 401", got)
 	}
@@ -227,7 +230,7 @@ func TestInvalidRevocationIsRejected(t *testing.T) {
 
 	f("an API key as the user", "POST", `{"user": "key:shop"}`)
 	f("both a user and a token", "POST", `{"user": "alice", "jti": "a"}`)
-	f("an expiry in the past", "POST", `{"jti": "a", "exp": 1}`)
+	f("an expiry in the past", "POST", `{"jti": "a", "exp": 1}`) // in seconds since 1970
 	f("a number as the ID", "POST", `{"jti": 1}`)
 	f("an unknown field", "POST", `{"token": "a"}`)
 	f("no body", "POST", ``)

@@ -31,7 +31,8 @@ func expectRemaining(t *testing.T, node *harness.Node, token string, want int) {
 }
 
 // The client uses the nodes in turn, as behind a load balancer, and each response has one token less. What counts as
-// small is the caller's own number, wherever it comes from.
+// small is the caller's own number, wherever it comes from. A rate is small below 20 a second (900,000 an hour are
+// 250), and a quota below a million.
 func TestClientCanCountAlongWithASmallLimit(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -78,7 +79,8 @@ func TestClientCanCountAlongWithASmallLimit(t *testing.T) {
 	}
 }
 
-// If the first node had leased tokens, they would be missing on the second one.
+// If the first node had leased tokens, they would be missing on the second one. But a rate below 20 a second is strict
+// by default, so Redis decides each request.
 func TestClientThatChangesNodesGetsItsWholeSmallLimit(t *testing.T) {
 	t.Parallel()
 	nodes := startThreeWithLimit(t, "{name: calls, key_by: user, rate: 100, per: day}") // no refill during the test

@@ -112,6 +112,7 @@ routes:
 	}
 	node := harness.StartProcess(t, config.WithFreePorts(t).YAML()) // no other test may get the port once it is closed
 
+	// Slow enough that requests are in progress at the signal.
 	client := strictClient{addr: node.Addr, path: "/free/x?delay_ms=20"}
 	var clients sync.WaitGroup
 	for range 8 {

@@ -154,7 +154,7 @@ routes:
 `,
 	})
 
-	// The upstream fails twice with a 503.
+	// The upstream fails twice with a 503, and the route allows two retries. No span may show the value "hidden".
 	resp := node.Get("/users/1?fail=2&token=hidden", "Authorization", bearer(t, "u"), "X-Request-ID", "traced")
 	if resp.Status != http.StatusOK {
 		t.Fatalf("got status %d, want 200", resp.Status)
@@ -185,7 +185,7 @@ routes:
 	}
 }
 
-// Steps that succeed quickly have no span of their own. Steps that fail have one.
+// Steps that succeed within 5 ms have no span of their own. Steps that fail have one. A health check has no trace.
 func TestTraceShowsFailedStep(t *testing.T) {
 	t.Parallel()
 	traces := startCollector(t)
@@ -292,7 +292,8 @@ routes:
 	})
 
 	// Authentication takes 20 ms, and the second request also waits for a token. On a busy machine, the token may be
-	// back before it arrives, so more requests may be needed.
+	// back before it arrives, so more requests may be needed. Both steps must take well over the 5 ms from which a step
+	// gets a span (MinStepDuration).
 	var line map[string]any
 	requests := 0
 	testutil.Eventually(t, "a request has waited in the queue", func() bool {

@@ -21,8 +21,8 @@ routes:
     rate_limit: {name: login, key_by: ip, rate: 1, per: hour, cost_from: "status:401"}
 `
 
-// expectUnknownUsage checks that a node neither shows (GET) nor refunds (POST) the usage of [threeKindsOfLimits], and
-// names Redis as the cause.
+// expectUnknownUsage tries to show (GET) the usage of [threeKindsOfLimits], and to refund (POST) 10 tokens. It checks
+// that each request gets a 503 that names Redis as the cause.
 func expectUnknownUsage(t *testing.T, node *harness.Node) {
 	t.Helper()
 	for _, request := range []string{
@@ -46,7 +46,7 @@ func TestUsageIsUnknownWhileRedisIsDown(t *testing.T) {
 	operated := startNode(t, config)
 	harness.WaitForRedis(t, served, operated)
 
-	for range 10 {
+	for range 10 { // uses the whole quota
 		served.Get("/quota")
 	}
 

@@ -123,7 +123,8 @@ func (s *seller) list(node *harness.Node, period string) (list usageList) {
 	return list
 }
 
-// expectBill checks the sum of all requests and the warning on each node, and the exit code of the export.
+// expectBill checks the sum of all requests and the warning on each node, and the exit code of the export. That code is
+// 3 with a warning, and otherwise 0.
 func (s *seller) expectBill(wantRequests int, wantWarning string) {
 	s.t.Helper()
 	for _, node := range s.nodes {
@@ -296,7 +297,7 @@ func TestExportWarnsOfEvictions(t *testing.T) {
 	shop.cutOffRedis()
 	evictAll()
 	shop.relay.Open()
-	shop.expectBill(0, evictedKeys)
+	shop.expectBill(0, evictedKeys) // all 60 requests are lost
 
 	// The warning stays when the statistics of Redis no longer show the evictions.
 	redis.Client.ConfigResetStat(t.Context())

@@ -36,6 +36,8 @@ routes:
 		sendRequests(t, old, 6, "ann", "pro")
 		sendRequests(t, old, 5, "bob", "vip")
 		sendRequests(t, old, 4, "downgraded", "pro")
+
+		// The caller has used 4, and its quota is now 2.
 		getAs(t, old, "downgraded", "default").CheckStatus(t, "after the downgrade", 429)
 		sendRequests(t, old, 3, "earlier", "pro")
 		sendRequests(t, old, 2, "unlisted", "=trial")
@@ -46,7 +48,7 @@ routes:
 		// The caller "earlier" keeps only its count, as after a node has restored it without knowing the plan.
 		for _, server := range servers {
 			for _, key := range server.Keys(t.Context(), "*:earlier:*:count").Val() {
-				server.Set(t.Context(), key, "3 0", time.Hour)
+				server.Set(t.Context(), key, "3 0", time.Hour) // 3 tokens taken, and none refunded
 			}
 		}
 

@@ -193,7 +193,7 @@ func TestUsageIsExact(t *testing.T) {
 			time.Since(lastRequest).Round(time.Second), len(billed.sent["previous"]), len(billed.sent["current"]))
 	}
 
-	// A quota of a million uses write-behind, so the nodes report late.
+	// A quota of a million uses write-behind, so the nodes report late. Below that, Redis decides each request.
 	const limit = "{name: calls, key_by: user, quota: 1000000, per: day, time_zone: Test}"
 	t.Run("one Redis", func(t *testing.T) {
 		t.Parallel()
@@ -230,10 +230,10 @@ func TestUnlimitedQuotaOnlyCounts(t *testing.T) {
 
 	relay.Open()
 	harness.WaitForRedis(t, node)
-	expectUsage(t, node, "bob 17, ann 3")
+	expectUsage(t, node, "bob 17, ann 3") // 7 with Redis, and 10 without
 
 	// After a downgrade, the usage so far counts.
-	getAs(t, node, "bob", "default").CheckStatus(t, "after a downgrade", 429)
+	getAs(t, node, "bob", "default").CheckStatus(t, "after a downgrade", 429) // 17 used of 3
 }
 
 // A shadow quota serves and bills the requests above it, and reports how many it would have rejected.
@@ -390,7 +390,7 @@ func TestUsageEscapesKeysThatClientsChoose(t *testing.T) {
 		{"a%C2%9Bb%E2%80%AE", `'"a\u009bb\u202e"`},
 		{"%FF", `'"\xff"`},
 
-		// What looks like a secret
+		// What looks like a secret: at least 16 characters, with a digit or an upper-case letter
 		{"sk_live_0123456789abcde", "hash:1dbb65c2a331045557126abd05e48359"},
 	}
 	want := map[string]bool{"key": true} // the heading of the column
@@ -430,15 +430,15 @@ func TestUsageEscapesKeysThatClientsChoose(t *testing.T) {
 	}
 }
 
-// The list shows a header value as a hash if it is long or looks like a secret. Each value must still get its own row,
-// which names the user.
+// The list shows a header value as a hash if it has more than 40 bytes (maxPartBytes) or looks like a secret. Each
+// value must still get its own row, which names the user.
 func TestClientsCannotForgeOrHideTheirRow(t *testing.T) {
 	t.Parallel()
 	const limit = `{name: calls, key_by: [user, "header:X-Tool"], quota: unlimited, per: day}`
 	node := startNodeWithRedis(t, limitConfig(harness.StartRedis(t).Addr, limit))
 	send := func(tool string) { node.Get("/a", "Authorization", "Bearer "+harness.Token(t, "ann"), "X-Tool", tool) }
 
-	send("0b7e3c1a-5d2f-4e8b-9a6c-1f0e2d3c4b5a")
+	send("0b7e3c1a-5d2f-4e8b-9a6c-1f0e2d3c4b5a") // looks like a secret
 	_, itsHash, _ := strings.Cut(listUsage(t, node, "").Callers[0].Key, ",")
 	send(itsHash) // tries to share the first row
 	send(strings.Repeat("x", 200))

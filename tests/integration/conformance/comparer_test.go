@@ -62,7 +62,8 @@ type route struct {
 }
 
 // startGateway starts a node that forwards every request to the upstream. moreServer holds more keys of
-// the section server.
+// the section server. The node accepts 32 KiB of headers and bodies of 16 MiB. Its timeouts for clients are ten
+// minutes, and its breaker needs 1000 failures in a row, so neither gets in the way. TRACE has a route that names it.
 func startGateway(t *testing.T, upstream string, moreServer ...string) *harness.Node {
 	t.Helper()
 	server := []string{
@@ -179,7 +180,9 @@ func addHeaderLines(h http.Header, lines []string) {
 	}
 }
 
-// expectUnchanged runs a subtest that fails if the gateway changes the request or its response.
+// expectUnchanged runs a subtest that fails if the gateway changes the request or its response. It sends the request
+// directly and through the gateway, over HTTP/1.1 and HTTP/2, and compares what both ends receive, except for
+// [ignoredFields]. The default is GET /, and the response "hello".
 func (c *comparer) expectUnchanged(r request) {
 	c.t.Helper()
 	if r.method == "" {

@@ -87,7 +87,7 @@ func TestRequestHeadersPassUnchanged(t *testing.T) {
 	}
 
 	var many []string
-	for i := range 100 {
+	for i := range 100 { // the gateway accepts 200 header lines
 		many = append(many, fmt.Sprintf("X-Number-%d: %d", i, i))
 	}
 	gateway.expectUnchanged(request{header: many})
@@ -97,7 +97,7 @@ func TestRequestBodiesPassUnchanged(t *testing.T) {
 	t.Parallel()
 	gateway := newComparer(t)
 
-	// The sizes surround those of the buffers.
+	// The server reads a body of up to 8192 bytes at once (server.MaxBufferedBody), and streams a larger one.
 	for _, size := range []int{1, 100, 4096, 8191, 8192, 8193, 65_536, 1_000_000} {
 		body := strings.Repeat("0123456789abcdef", size/16+1)[:size]
 		for _, method := range []string{"POST", "PUT"} {
@@ -219,7 +219,8 @@ func TestResponseBodiesPassUnchanged(t *testing.T) {
 	t.Parallel()
 	gateway := newComparer(t)
 
-	// The sizes surround those of the buffers.
+	// The smallest copy buffer has 2048 bytes. The gateway reads a body of up to 65,536 bytes at once
+	// (transport.MaxBufferedBody), and streams a larger one.
 	for _, size := range []int{0, 1, 2047, 2048, 4096, 65_535, 65_536, 65_537, 1_000_000} {
 		body := bytes.Repeat([]byte("0123456789abcdef"), size/16+1)[:size]
 		for _, method := range []string{"GET", "HEAD"} {
@@ -250,7 +251,7 @@ func TestResponseBodiesPassUnchanged(t *testing.T) {
 		})
 	}
 
-	// Trailers follow a small body, and one that is streamed.
+	// Trailers follow a small body, and one above 64 KiB, which is streamed.
 	for _, size := range []int{10, 100_000} {
 		gateway.expectUnchanged(request{
 			header: []string{"Te: trailers"},
@@ -314,7 +315,7 @@ func TestRangesAndConditionsPassUnchanged(t *testing.T) {
 	t.Parallel()
 	gateway := newComparer(t)
 
-	content := strings.Repeat("0123456789", 20_000)
+	content := strings.Repeat("0123456789", 20_000) // 200,000 bytes
 	modified := time.Date(2024, 5, 6, 7, 8, 9, 0, time.UTC)
 	serve := func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Etag", `"v1"`)
@@ -328,7 +329,7 @@ func TestRangesAndConditionsPassUnchanged(t *testing.T) {
 		{"Range: bytes=10-"},
 		{"Range: bytes=-5"},
 		{"Range: bytes=0-199999"},
-		{"Range: bytes=300000-"},
+		{"Range: bytes=300000-"}, // beyond the end
 		{"Range: bytes=5-1"},
 		{"Range: lines=1-2"},
 		{"Range: bytes=0-9", `If-Range: "v1"`},
@@ -376,6 +377,8 @@ func TestUnusualUpstreamResponses(t *testing.T) {
 			wantBody:   "ok",
 		},
 
+		// Two lengths, an unsupported coding, a short body, an invalid chunk, an upgrade that nobody has asked for,
+		// another protocol, and no response.
 		{response: "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\nok", wantStatus: 502},
 		{response: "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n", wantStatus: 502},
 		{response: "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nshort", wantStatus: 502},

@@ -192,7 +192,7 @@ func TestFaultsLeakNothing(t *testing.T) {
 	client := mixedClient{addr: gateway.Addr, transport: &http.Transport{MaxIdleConnsPerHost: 32}}
 	checkBusyFunctions(t, client)
 
-	// Sixteen clients share the requests.
+	// Sixteen clients share the requests, 2000 by default. One in twenty fails, in one of six ways.
 	var next atomic.Int64
 	var workers sync.WaitGroup
 	for range 16 {
@@ -269,7 +269,7 @@ func TestIdleConnectionsAreCheap(t *testing.T) {
 	})
 	t.Logf("%d idle connections need %d bytes each", len(conns), each)
 
-	// A sample shows that they still work.
+	// A sample shows that they still work. The step is arbitrary.
 	for i := 0; i < len(conns); i += 97 {
 		get(conns[i])
 	}

@@ -32,6 +32,8 @@ routes:
     upstream: "http://upstream:9"  # nothing listens on this port
 `
 
+// Three gateways run in containers behind nginx, with Redis. The subtests share them, and Redis stays down after the
+// third.
 func TestClusterOfContainers(t *testing.T) {
 	s := startStack(t, config)
 	t.Run("one limit holds", s.testLimit)

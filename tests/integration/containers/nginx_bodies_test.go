@@ -15,7 +15,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// nginx's temporary files are in memory, and no limit of a gateway applies to a body that nginx is still storing.
+// nginx's temporary files are in memory, and no limit of a gateway applies to a body that nginx is still storing. Each
+// client sends only the first five bytes of its body, which must reach the gateway at once.
 func TestNginxStoresNoBody(t *testing.T) {
 	t.Parallel()
 	balancer := newNginx(t, local)
@@ -90,7 +91,8 @@ func TestNginxPassesAnUnannouncedBody(t *testing.T) {
 	}
 }
 
-// Such a GET may fail when it has to start again, but no gateway may take a part of its body for all of it.
+// A GET over HTTP/2 with a body of unknown length uses the pool. If DNS drops a gateway while nginx connects to it,
+// nginx starts the request again. It may then fail, but no gateway may take a part of its body for all of it.
 func TestNginxNeverCutsAnUnannouncedBody(t *testing.T) {
 	t.Parallel()
 	balancer := newNginx(t, local, removed)

@@ -243,6 +243,8 @@ func TestNginxKeepsNoRefusedStreams(t *testing.T) {
 			balancer.serve(local, http.HandlerFunc(hang))
 			balancer.start(append(withLongTimeouts(), test.changes...)...)
 
+			// nginx itself refuses or redirects at least the second request. It must reset that stream, and send no
+			// response.
 			const firstStream, secondStream = 1, 3
 			framer := dialHTTP2WithoutWindow(t, balancer.addr)
 			writeRequest(framer, firstStream, test.method, test.path)
@@ -306,7 +308,8 @@ func TestNginxAnswersTheHealthCheckOfHAProxy(t *testing.T) {
 	}
 }
 
-// After an ordinary close, the kernel would keep the unsent data, and limit_conn would no longer count it.
+// After an ordinary close, the kernel would keep the unsent data, and limit_conn would no longer count it. The client
+// reads nothing of an endless response, so nginx gives up after its send_timeout, which is a second here.
 func TestNginxResetsAStalledDownload(t *testing.T) {
 	t.Parallel()
 	balancer := newNginx(t, local)
@@ -390,7 +393,7 @@ func TestNginxRefusesBadVariables(t *testing.T) {
 		}
 	}
 
-	f("TRUSTED_PROXIES", "0.0.0.0/0")
+	f("TRUSTED_PROXIES", "0.0.0.0/0") // would trust everybody
 	f("TRUSTED_PROXIES", "proxy.example.com")
 	f("HTTPS_PORT", "on")
 }
@@ -404,7 +407,7 @@ func TestNginxPassesWhatAGatewayPasses(t *testing.T) {
 		for name, values := range r.URL.Query() {
 			w.Header()[name] = values
 		}
-		for i := range 15 { // a login, with the largest cookies that a browser stores
+		for i := range 15 { // a login, with the largest cookies that a browser stores; nginx has 64 KiB for them
 			w.Header().Add("Set-Cookie", fmt.Sprintf("part%d=%s", i, strings.Repeat("x", 4000)))
 		}
 		w.Header().Set("Date", "Mon, 02 Jan 2006 15:04:05 GMT")
@@ -441,7 +444,7 @@ func TestNginxPassesWhatAGatewayPasses(t *testing.T) {
 	}
 
 	f("/", "api_key", "secret", "Te", "trailers")
-	f("/", "Cookie", "a="+strings.Repeat("x", 15_000))
+	f("/", "Cookie", "a="+strings.Repeat("x", 15_000)) // nearly the 16 KiB that both accept
 	f("/", "Range", "bytes=0-1", "If-None-Match", `"1"`, "If-Modified-Since", "Mon, 02 Jan 2006 15:04:05 GMT")
 	f("/a%2Fb//c;d/%C3%A4?e=%26&e=+")
 	f("/?Location=http://pool/a&Refresh=1%3B+url=http://pool/a")

@@ -106,6 +106,7 @@ func TestNginxRedirectsWhateverAnOperatorAdds(t *testing.T) {
 	}
 }
 
+// The admin port has an nginx process of its own, so it stays reachable when clients have filled the other one.
 func TestClientsCannotLockTheOperatorOut(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -127,7 +128,7 @@ func TestClientsCannotLockTheOperatorOut(t *testing.T) {
 			changes: []string{"_connections 26624;", "_connections 16;", "header_timeout 5s;", "header_timeout 1h;"},
 			attack:  "GET / HTTP/1.1\r\nHost: ",
 
-			wantHealth: http.StatusBadGateway,
+			wantHealth: http.StatusBadGateway, // the check needs a connection to the full nginx
 		},
 	}
 

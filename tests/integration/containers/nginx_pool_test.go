@@ -23,12 +23,14 @@ const (
 	removed = "127.0.0.2" // a gateway whose container is gone
 )
 
-// withLongTimeouts are the changes for tests in which no timeout of nginx may expire, however busy the machine is.
+// withLongTimeouts are the changes for tests in which no timeout of nginx may expire, however busy the machine is. Like
+// all changes, they are pairs of old and new text in the files of deploy/nginx.
 func withLongTimeouts() []string {
 	return []string{"_connect_timeout 100ms", "_connect_timeout 1m", "keepalive_timeout 1s", "keepalive_timeout 1h"}
 }
 
-// withSlowConnects are the changes that let a connection to a removed gateway time out after the next DNS lookup.
+// withSlowConnects are the changes that let a connection to a removed gateway time out after the next DNS lookup. nginx
+// looks the gateways up every second.
 func withSlowConnects() []string {
 	return []string{
 		"_connect_timeout 100ms", "_connect_timeout 4s",
@@ -36,6 +38,7 @@ func withSlowConnects() []string {
 	}
 }
 
+// A GET or HEAD without a body uses the pool of kept-alive connections. Each other request gets a new connection.
 func TestNginxKeepsItsConnectionsForReads(t *testing.T) {
 	t.Parallel()
 	balancer := newNginx(t, local)
@@ -153,7 +156,7 @@ func TestStrangerCannotMoveTrafficToOneGateway(t *testing.T) {
 	for _, address := range addresses {
 		balancer.serve(address, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/login" {
-				w.Header().Set("Location", "/"+strings.Repeat("x", 500<<10))
+				w.Header().Set("Location", "/"+strings.Repeat("x", 500<<10)) // proxy_buffer_size is 64k
 			}
 			_, _ = io.WriteString(w, address)
 		}))
@@ -170,7 +173,7 @@ func TestStrangerCannotMoveTrafficToOneGateway(t *testing.T) {
 		served[harness.Request(t, "GET", balancer.url, "").Body]++
 	}
 	for _, address := range addresses {
-		if served[address] != 10 {
+		if served[address] != 10 { // round robin over all three
 			t.Errorf("%s has served %d of 30 requests, want 10", address, served[address])
 		}
 	}
@@ -193,7 +196,8 @@ func TestNginxSkipsRemovedGatewayQuickly(t *testing.T) {
 	balancer.serve(local, http.HandlerFunc(discardBody))
 	balancer.start()
 
-	// nginx picks the first address at random. With the default connect timeout, it would not try a second one.
+	// nginx picks the first address at random. With its default connect timeout of 60 s, it would not try a second one,
+	// because it stops trying after 5 s.
 	for range 8 {
 		for _, r := range requestsOfEachKind() {
 			if resp, _ := r.send(t, local, balancer.url); resp.StatusCode != http.StatusOK {

@@ -84,7 +84,8 @@ func newNginx(t *testing.T, addresses ...string) *nginx {
 // resolveTo changes the addresses of the name "nodes".
 func (n *nginx) resolveTo(addresses ...string) { n.addresses.Store(&addresses) }
 
-// start returns when nginx has looked up the gateways. changes are as for [withNginxFiles].
+// start returns when nginx has looked up the gateways. changes are as for [withNginxFiles]. nginx runs in a container,
+// with the files of deploy/nginx.
 func (n *nginx) start(changes ...string) {
 	n.t.Helper()
 	addrs := testutil.Addresses(testutil.Ports(n.t, 3))
@@ -158,7 +159,8 @@ type request struct {
 	isHTTP2, isChunked              bool
 }
 
-// requestsOfEachKind returns a request for each way in which nginx can forward one.
+// requestsOfEachKind returns a request for each way in which nginx can forward one. A GET without a body uses the pool
+// of connections, gRPC uses HTTP/2, and all others get a new connection. The exact sizes of the bodies do not matter.
 func requestsOfEachKind() []request {
 	return []request{
 		{name: "GET", method: "GET"},

@@ -27,7 +27,8 @@ routes:
     rate_limit: {key_by: global, rps: 1000}
 `
 
-// Docker gives the address of a stopped container to the next one that starts.
+// Docker gives the address of a stopped container to the next one that starts. Once the names web and redis no longer
+// resolve, the gateway must not keep using their last addresses.
 func TestStoppedContainersAddressLeadsNowhere(t *testing.T) {
 	s := newStack(t)
 	echoImage := buildImage(t, "echo")
