@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rs/zerolog"
+
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
@@ -48,14 +50,45 @@ func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 		if newest.Subject != fmt.Sprint(changes-1) || newest.Through != "first" {
 			t.Errorf("%s lists change %s through %s first, want the last one", log.self, newest.Subject, newest.Through)
 		}
-		if len(newest.New) > maxFieldBytes {
-			t.Errorf("%s keeps a field of %d bytes, want at most %d", log.self, len(newest.New), maxFieldBytes)
-		}
 	}
 
 	for lines, want := range map[*testutil.Buffer]int{firstLines: changes, secondLines: changes, laterLines: 0} {
 		if got := lines.Count("changed by an administrator", difference); got != want {
 			t.Errorf("got %d lines with the whole difference, want %d", got, want)
 		}
+	}
+}
+
+// The list is kept in memory and gossiped, so its fields are bounded. The log of the node that has handled the change
+// is the permanent record, and has all of it.
+func TestLongFieldIsTruncatedExceptInTheLogOfItsNode(t *testing.T) {
+	t.Parallel()
+	network := replicatedtest.Cluster{}
+	clock := testutil.NewClock(time.Unix(1_700_000_000, 0))
+	firstLines, secondLines := &testutil.Buffer{}, &testutil.Buffer{}
+	first := New(network.Add(clock.Now), "first", zerolog.New(firstLines))
+	second := New(network.Add(clock.Now), "second", zerolog.New(secondLines))
+	long := strings.Repeat("é", 500_000)
+
+	first.Record(Event{Who: "ann", Action: "update_key", New: long})
+	network.Sync()
+
+	// Of 8,192 bytes, the ellipsis takes 3. The other 8,189 hold 4,094 whole characters of 2 bytes.
+	truncated := strings.Repeat("é", 4094) + "…"
+	for _, log := range []*Log{first, second} {
+		recent := log.Recent()
+		if len(recent) != 1 {
+			t.Fatalf("%s lists %d changes, want 1", log.self, len(recent))
+		}
+		if got := recent[0].New; got != truncated {
+			t.Errorf("%s lists a field of %d bytes, want the truncated one of %d", log.self, len(got), len(truncated))
+		}
+	}
+
+	if got := firstLines.Count(`"new":"` + long + `"`); got != 1 {
+		t.Errorf("first has logged %d lines with the whole field, want 1", got)
+	}
+	if got := secondLines.Count(`"new":"` + truncated + `"`); got != 1 {
+		t.Errorf("second has logged %d lines with the truncated field, want 1", got)
 	}
 }
