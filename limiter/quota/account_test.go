@@ -99,11 +99,10 @@ func TestParallelRequestsCannotAllPass(t *testing.T) {
 		limit := monthly(limiter.Limit{Capacity: 40_000, CostFrom: "json:usage"})
 		team := limiter.Bucket{Key: "team", Cost: cost, Limit: limit}
 
-		// Earlier requests use most of the quota. Their exact number does not matter.
+		// After these requests, each node has a recent reply of Redis, and could be tempted to decide alone.
 		for i := range 42 { // leaves 40,000 - 42 × 700 = 10,600
 			reserve(t, nodes[i%3], team).commitCost(cost)
 		}
-		wait(time.Second) // only separates the two phases
 
 		// 50 requests start at once, and none of them ends before all have been checked.
 		var admitted atomic.Int64

@@ -107,7 +107,6 @@ func TestUsersWithErrorsAreCollapsedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		proxy := newStaleIfErrorGateway(respondOrHang())
 		defer proxy.cache.Close()
-		send(t, proxy, "GET /") // a guest; the response has no lifetime, and is not stored
 		waitBehindHangingUser := func() time.Duration {
 			hanging := start(t, proxy, "GET /", cookieThatHangs)
 			defer hanging.wait()
