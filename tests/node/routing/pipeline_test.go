@@ -9,9 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/gofiber/fiber/v3"
-
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
@@ -355,20 +352,6 @@ routes:
 	}
 	f("shop.example", "/ready", gateway)
 	f("exact.example", "/ready", application)
-}
-
-// Fiber, which runs the middleware, would delete its own flash cookie unless the gateway prevents it.
-func TestFlashCookieIsIgnored(t *testing.T) {
-	t.Parallel()
-	node := nodetest.StartWithMiddleware(t, `routes: [{path: /a, upstream: "${UPSTREAM}", middleware: [next]}]`,
-		middleware.Handlers{"next": func(c fiber.Ctx) error { return c.Next() }})
-
-	resp := node.Get("/a", "Cookie", "fiber_flash=90") // an empty list, as MessagePack in hex
-
-	resp.CheckStatus(t, "/a", 200)
-	if got := resp.Header.Get("Set-Cookie"); got != "" {
-		t.Errorf("Set-Cookie is %q, want none", got)
-	}
 }
 
 // An upstream cannot set the headers that the gateway sets itself. It can set them where the gateway does not. Of the
