@@ -436,26 +436,30 @@ func TestClientsCannotForgeOrHideTheirRow(t *testing.T) {
 	t.Parallel()
 	const limit = `{name: calls, key_by: [user, "header:X-Tool"], quota: unlimited, per: day}`
 	node := startNodeWithRedis(t, limitConfig(harness.StartRedis(t).Addr, limit))
-	send := func(tool string) { node.Get("/a", "Authorization", "Bearer "+harness.Token(t, "ann"), "X-Tool", tool) }
+	token := "Bearer " + harness.Token(t, "annabelle")
+	send := func(tool string) { node.Get("/a", "Authorization", token, "X-Tool", tool) }
 
 	send("0b7e3c1a-5d2f-4e8b-9a6c-1f0e2d3c4b5a") // looks like a secret
 	_, itsHash, _ := strings.Cut(listUsage(t, node, "").Callers[0].Key, ",")
 	send(itsHash) // tries to share the first row
 	send(strings.Repeat("x", 200))
-	send(strings.Repeat("%", 40) + "y") // short, but its escaped form in a bucket's key is long
+
+	// These 40 bytes take 120 once they are escaped. With "annabelle," that is above the 128 bytes (maxKeyLen) from
+	// which the limiter hashes the whole key, and so hides the user.
+	send(strings.Repeat("%", 40))
 
 	counts := listUsage(t, node, "").counts()
 	if len(counts) != 4 {
 		t.Errorf("got the rows %v, want one for each of the four values", counts)
 	}
 	for key, used := range counts {
-		if !strings.HasPrefix(key, "ann,hash:") || used != 1 {
-			t.Errorf("got the row %s with %d requests, want ann and a hash with 1", key, used)
+		if !strings.HasPrefix(key, "annabelle,hash:") || used != 1 {
+			t.Errorf("got the row %s with %d requests, want annabelle and a hash with 1", key, used)
 		}
 	}
 
 	// An operator can look a row up by the original value.
-	body := expectAdmin(t, node, "GET /limits/calls?key=ann,"+strings.Repeat("x", 200), "", 200)
+	body := expectAdmin(t, node, "GET /limits/calls?key=annabelle,"+strings.Repeat("x", 200), "", 200)
 	expectContains(t, "the long value", body, `"used": 1`)
 }
 
