@@ -365,29 +365,6 @@ func TestReloadAppliesToQueuedRequests(t *testing.T) {
 	}
 }
 
-// A bad configuration removes a route, and a rollback restores it. Old and new requests share the same permits. So a
-// reload drops the buckets of rates, but never a semaphore.
-func TestQueueSurvivesTheRemovalOfItsRoute(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		node := startNodeWith(t, limiter.Options{})
-		service := newService(t, limiter.Limit{Capacity: 2, Wait: time.Minute}, node)
-		for i := range 40 {
-			service.send(i, 100*time.Millisecond)
-		}
-		wait(150 * time.Millisecond)
-
-		node.limiter.Retain(nil) // a reload that keeps no limit
-		for i := range 10 {
-			service.send(40+i, 100*time.Millisecond)
-		}
-		service.requests.Wait()
-
-		service.expectStarted(50)
-		service.expectMostAtOnce(2)
-	})
-}
-
 func TestRequestThatWouldWaitTooLongIsRejectedAtOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

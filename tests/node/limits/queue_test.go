@@ -210,3 +210,33 @@ routes:
 		t.Errorf("Retry-After is %q, want 1", retry)
 	}
 }
+
+// A bad configuration removes a route, and a rollback restores it. Old and new requests must share the same permit and
+// the same queue. So a reload drops the buckets of rates, but never a semaphore.
+func TestQueueSurvivesTheRemovalOfItsRoute(t *testing.T) {
+	t.Parallel()
+	const routes = `
+routes:
+  - path: /gpu
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: global, concurrency: 1, wait_ms: 600000}
+`
+	node, upstream := nodetest.Start(t, routes)
+	var waiting sync.WaitGroup
+	defer waiting.Wait()
+
+	// One request holds the permit, and another waits for it.
+	release := nodetest.HoldRequest(t, node, upstream, "/gpu")
+	defer release()
+	waiting.Go(func() { node.Get("/gpu").CheckStatus(t, "the request from before the reloads", 200) })
+	testutil.Eventually(t, "the old request waits", nodetest.IsWaiting(node, 1))
+
+	nodetest.Reload(t, node, nodetest.ConfigFile(`routes: [{path: /other, upstream: "${UPSTREAM}"}]`))
+	node.Get("/gpu").CheckStatus(t, "without the route", 404)
+	nodetest.Reload(t, node, nodetest.ConfigFile(routes))
+
+	waiting.Go(func() { node.Get("/gpu").CheckStatus(t, "the request after the rollback", 200) })
+	testutil.Eventually(t, "the new request waits too", nodetest.IsWaiting(node, 2))
+
+	release().CheckStatus(t, "the request that had the permit", 200)
+}
