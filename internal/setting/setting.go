@@ -1,7 +1,7 @@
 // Package setting lets a request's error carry the configuration key that caused it. The admin API shows that key in
 // GET /refusals. It gets the key from here rather than from the error's text, so errors can be reworded freely.
 //
-// Its tests are those of its users, such as node/cli.
+// Its tests are in tests/node/operations, which checks that each rejection names its setting.
 package setting
 
 import (

@@ -56,5 +56,5 @@
 // have read. So a refund that Redis has not received acts only on its node and only until Redis is back, and a Redis
 // that loses its data lifts all lockouts.
 //
-// Its tests with whole nodes are in tests/integration and tests/node/virtual.
+// Its tests with whole nodes are in tests/node/access, tests/node/virtual and tests/integration.
 package lockout
