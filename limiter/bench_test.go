@@ -39,7 +39,7 @@ func BenchmarkCheck(b *testing.B) {
 	b.Run("lease", func(b *testing.B) {
 		node := startNode(b, Options{Redis: NewFakeRedis(b).NewClient(), Now: newClock().Now})
 		buckets := threeBuckets()
-		sendRequests(b, node, 50, buckets...)
+		sendRequests(b, node, 50, buckets...) // so that each bucket has a lease
 		for stored := range node.store.buckets.All() {
 			stored.lease.tokens = 1 << 40 // never runs out
 		}
@@ -51,7 +51,7 @@ func BenchmarkCheck(b *testing.B) {
 		node := startNode(b, Options{Redis: NewFakeRedis(b).NewClient(), Now: newClock().Now})
 		buckets := threeBuckets()
 		buckets[1].Limit = perSecond(Limit{ID: "empty", Rate: 1, Capacity: 1})
-		sendRequests(b, node, 2, buckets...)
+		sendRequests(b, node, 2, buckets...) // empties that bucket, and the node knows it
 
 		measure(b, node, buckets, SourceDeny)
 	})
@@ -62,7 +62,7 @@ func BenchmarkRedis(b *testing.B) {
 	node := NewFakeRedis(b).startNode(b)
 	buckets := threeBuckets()
 	for i := range buckets {
-		buckets[i].Limit.Strict = true
+		buckets[i].Limit.Strict = true // no leases, so each check calls Redis
 	}
 
 	b.ReportAllocs()

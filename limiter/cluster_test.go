@@ -234,15 +234,15 @@ func (c *cluster) admittedByExactBucket(bucket limiter.Bucket) (admitted int) {
 	return admitted
 }
 
-// about is a number of requests, with a tolerance.
+// about is a number of requests, with a tolerance. Unless a test derives a ratio, its distance from 1 is slack.
 type about struct {
 	requests int
 	minRatio float64 // the lowest acceptable multiple of requests
 	maxRatio float64 // the highest acceptable multiple of requests
 }
 
-// expectAdmittedSince checks how many requests were admitted since a given time, and that no check has ever taken
-// longer than the timeout.
+// expectAdmittedSince checks that the requests admitted since a given time are within the ratios of [about], and that
+// no check has ever taken longer than the timeout.
 func (c *cluster) expectAdmittedSince(from time.Time, want about) {
 	c.t.Helper()
 	got := c.admittedSince(from)

@@ -81,7 +81,7 @@ func TestFaults(t *testing.T) {
 				if took := time.Since(start); took > 0 {
 					t.Errorf("1000 checks with the breaker open took %s, want no time", took)
 				}
-				if sent := countPipelines(node) - pipelinesBefore; sent > 20 {
+				if sent := countPipelines(node) - pipelinesBefore; sent > 20 { // slack, far below one per check
 					t.Errorf("sent %v pipelines with the breaker open, want only a few probes", sent)
 				}
 			})
@@ -135,7 +135,7 @@ func TestLostRepliesChargeOnceAndRedisReturns(t *testing.T) {
 			t.Fatal("the breaker is closed after five lost replies")
 		}
 
-		// Probes find Redis again.
+		// Probes find Redis again. Refills only add tokens, so fewer than wantLeft would mean a double charge.
 		redis.Replies(nil)
 		wait(time.Second)
 		wantLeft := 99 - redisclient.FailuresToOpen - 1 // one token for each lost reply, and one for this request
@@ -161,7 +161,7 @@ func TestLateRepliesDoNotEndUseOfRedis(t *testing.T) {
 		redis := NewFakeRedis(t)
 		node := redis.startNode(t)
 		ann := Bucket{Key: "ann", Limit: perSecond(Limit{Rate: 1, Capacity: 100, Strict: true})}
-		sendRequest(t, node, ann)
+		sendRequest(t, node, ann) // while Redis is healthy
 		missTimeout := func(reply []byte) ([]byte, bool) {
 			time.Sleep(node.redis.Timeout + 20*time.Millisecond) // the call itself would fail only after 100 ms
 			return reply, true
@@ -187,14 +187,15 @@ func TestLateRepliesDoNotEndUseOfRedis(t *testing.T) {
 		if decidedLocally != requests/3 {
 			t.Errorf("%d requests were decided locally, want %d", decidedLocally, requests/3)
 		}
+		// Only the checks have stopped waiting. Their calls went on, and got their replies.
 		if got := promtest.ToFloat64(node.metrics.callsLate); got != 0 {
 			t.Errorf("%v calls count as timed out, want none", got)
 		}
 
 		redis.Replies(nil)
-		wait(2 * time.Second) // the node syncs once a second
-		least := 100 - 1 - requests
-		most := least + 6 // the test has lasted for less than 6 s, at 1 token a second
+		wait(2 * time.Second)       // the node syncs once a second
+		least := 100 - 1 - requests // the 1 is the request before the loop
+		most := least + 6           // the test has lasted for less than 6 s, at 1 token a second
 		if left := redis.tokensIn(t, ann); left < least || left > most {
 			t.Errorf("%d tokens are left, want %d to %d: each request is charged once", left, least, most)
 		}
@@ -207,8 +208,9 @@ func TestCanceledCheckIsNoFailure(t *testing.T) {
 		redis := NewFakeRedis(t)
 		node := redis.startNode(t)
 		ann := Bucket{Key: "ann", Limit: perSecond(Limit{Rate: 1, Capacity: 100, Strict: true})}
-		sendRequest(t, node, ann)
+		sendRequest(t, node, ann) // while Redis is healthy
 
+		// Twice as many clients leave as failures would open the breaker.
 		redis.Replies(fakeredis.Lose)
 		for range 2 * redisclient.FailuresToOpen {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond) // Redis has 50 ms
@@ -266,6 +268,7 @@ func TestWrongPasswordIsAFailure(t *testing.T) {
 		redis.RequireAuth("right")
 		node := redis.startManualNode(t, Options{Redis: redis.Connect("wrong")})
 
+		// Twice, as in an outage: an attempt after a rejected one must fail too.
 		for range 2 {
 			if err := (&watcher{Limiter: node}).Prepare(t.Context()); err == nil || redisclient.IsTimeout(err) {
 				t.Errorf("got %v, want that the password is wrong", err)

@@ -12,7 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
-// The tests in this file check what a cluster guarantees about its limits. DESIGN.md has the table of these guarantees.
+// The tests in this file check what a cluster guarantees about its limits. See "Limits under faults" in DESIGN.md.
 
 // These describe the global limit of [overload].
 const (
@@ -27,7 +27,8 @@ func overload() load {
 	return load{bucket: limiter.Bucket{Limit: limit}, perSecond: 3 * rate}
 }
 
-// The cluster admits the burst and the rate with few script calls, wherever the load arrives.
+// The cluster admits the burst and the rate with few script calls, wherever the load arrives. The upper bound
+// of the admissions is the limit itself. The lower one is slack for tokens that are still leased or unused at the end.
 func TestClusterAdmitsLimit(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -73,7 +74,7 @@ func TestClusterAdmitsLimit(t *testing.T) {
 			spread:         skewed(),
 			wantAdmitted:   5100,
 			wantMinRatio:   .985,
-			wantMaxScripts: 200,
+			wantMaxScripts: 200, // leases of 100 / 4 / 3 = 8 tokens need 125; the rest is slack
 		},
 		{
 			name:           "one address",
@@ -81,7 +82,7 @@ func TestClusterAdmitsLimit(t *testing.T) {
 			perSecond:      3000,
 			wantAdmitted:   6000,
 			wantMinRatio:   .985,
-			wantMaxScripts: 80,
+			wantMaxScripts: 80, // as for "even", with more slack
 		},
 		{
 			name:           "strict", // has no leases
@@ -90,7 +91,7 @@ func TestClusterAdmitsLimit(t *testing.T) {
 			spread:         skewed(),
 			wantAdmitted:   600,
 			wantMinRatio:   .99,
-			wantMaxScripts: 300,
+			wantMaxScripts: 300, // at most one for each request
 		},
 		{
 			name:           "low rate", // too low for a lease, so each node asks for each token
@@ -98,7 +99,7 @@ func TestClusterAdmitsLimit(t *testing.T) {
 			perSecond:      200,
 			wantAdmitted:   60,
 			wantMinRatio:   .98,
-			wantMaxScripts: 45,
+			wantMaxScripts: 45, // 3 nodes × 10 tokens, and half as much again as slack
 		},
 	}
 	for _, test := range tests {
@@ -150,6 +151,7 @@ func TestClusterAdmitsSmallBurst(t *testing.T) {
 				cluster.send(load{bucket: bucket, perSecond: test.perSecond}, 2*time.Second)
 				cluster.requests.Wait()
 
+				// The ratios are slack.
 				exact := cluster.admittedByExactBucket(bucket)
 				cluster.expectAdmittedSince(cluster.start, about{requests: exact, minRatio: .95, maxRatio: 1.01})
 			})
@@ -158,7 +160,8 @@ func TestClusterAdmitsSmallBurst(t *testing.T) {
 }
 
 // Without Redis each node enforces its share of the limit. Neither the outage nor its end gives the
-// clients a second burst, and all nodes return to Redis.
+// clients a second burst, and all nodes return to Redis. The ratios around 1 are slack. So are the bursts of .1 and .4,
+// which only need to be well below a whole one.
 func TestClusterAdmitsLimitWithoutRedis(t *testing.T) {
 	t.Parallel()
 	kill := func(c *cluster) (end func()) {
@@ -341,7 +344,8 @@ func TestShortStallRejectsNoClientBelowItsLimit(t *testing.T) {
 	})
 }
 
-// With queueing, the cluster admits the rate before, during and after a Redis outage.
+// With queueing, the cluster admits the rate before, during and after a Redis outage. The ratios around 1 are slack,
+// which is wider while nodes may decide locally.
 func TestClusterAdmitsLimitWithQueue(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		cluster := startCluster(t, size)
@@ -380,6 +384,7 @@ func TestClusterAdmitsLimitWithQueue(t *testing.T) {
 }
 
 // If some replies of Redis are late or break off, limits are less exact, but no check takes longer than the timeout.
+// The cluster may admit 20 % less or 10 % more than the burst and 5 s of the rate. Neither bound is derived.
 func TestClusterAdmitsLimitWithUnreliableRedis(t *testing.T) {
 	t.Parallel()
 	slow := delayBy(20 * time.Millisecond) // within the timeout of 50 ms
@@ -431,14 +436,14 @@ func TestClusterAdmitsLimitAfterManyLostReplies(t *testing.T) {
 		cluster := startCluster(t, size)
 		var replies atomic.Int64
 		cluster.setFaults(faults{replies: func(reply []byte) ([]byte, bool) {
-			if replies.Add(1)%15 == 0 {
+			if replies.Add(1)%15 == 0 { // often, but never five in a row, which would open a breaker
 				time.Sleep(2 * timeout())
 			}
 			return reply, true
 		}})
 
 		// For 40 s, which is as long as Redis counts a lease, the rate does not drop. The first round includes the
-		// burst, so it can admit a fifth more.
+		// burst, so it can admit a fifth more. Beyond that, the ratios are slack.
 		for range 8 {
 			from := time.Now()
 			cluster.send(overload(), 5*time.Second)
@@ -463,7 +468,8 @@ func TestClusterAdmitsLimitWhenNodesRestartDuringOutage(t *testing.T) {
 		cluster.send(overload(), 2*time.Second)
 		cluster.expectAdmittedSince(cluster.start, about{requests: burst + 2*rate, minRatio: .95, maxRatio: 1.02})
 
-		// They restart one by one within 6 s. Their three new shares add up to one burst.
+		// They restart one by one within 6 s. Their three new shares add up to one burst. That is the upper bound, plus
+		// 2 %. The lower bound is loose: it is met even without the new shares.
 		restarted := time.Now()
 		for i := range size {
 			cluster.stopNode(i)
@@ -475,7 +481,8 @@ func TestClusterAdmitsLimitWhenNodesRestartDuringOutage(t *testing.T) {
 	})
 }
 
-// Nodes refund their leases when they leave. Leaving and joining do not change what the cluster admits.
+// Leaving and joining do not change what the cluster admits: the burst and the rate, with 5 % of slack below and 2 %
+// above.
 func TestClusterAdmitsLimitWhenNodesRestart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -494,13 +501,14 @@ func TestClusterAdmitsLimitWhenNodesRestart(t *testing.T) {
 		}
 		cluster.requests.Wait()
 
-		const seconds = 2 + 2*size
+		const seconds = 2 + 2*size // 2 at the start, and 2 for each restart
 		cluster.expectAdmittedSince(cluster.start, about{requests: burst + seconds*rate, minRatio: .95, maxRatio: 1.02})
 		cluster.expectMode(limiter.ModeRedis)
 	})
 }
 
 // If Redis loses the buckets or its clock steps, the nodes restore them, so clients do not get another burst.
+// That would make the ratio 1.17. The bounds around 1 are slack.
 func TestClusterAdmitsLimitWhenRedisLosesBuckets(t *testing.T) {
 	t.Parallel()
 	f := func(name string, fault func(redis *limiter.FakeRedis)) {
@@ -532,7 +540,8 @@ func TestClusterAdmitsLimitWhenRedisLosesBuckets(t *testing.T) {
 	f("clock an hour behind", func(redis *limiter.FakeRedis) { redis.StepClock(-time.Hour) })
 }
 
-// The clock of a node has no influence on the limit.
+// The clock of a node has no influence on the limit: the cluster admits the burst and 5 s of the rate. The ratios are
+// slack.
 func TestClusterAdmitsLimitWhenClockOfNodeSteps(t *testing.T) {
 	t.Parallel()
 	for _, step := range []time.Duration{time.Hour, -time.Hour} {
@@ -554,7 +563,8 @@ func TestClusterAdmitsLimitWhenClockOfNodeSteps(t *testing.T) {
 
 // A node without Redis enforces its share of the limit, and the others subtract that share. They find out after five
 // timeouts; until then, the share is admitted on top of the limit. If the node is also isolated from its peers, they
-// never find out, and the excess continues.
+// never find out, and the excess continues: a third of the rate. The other margins (2 to 5 %, a tenth of the burst)
+// are slack.
 func TestClusterAdmitsLimitWhenNodeIsIsolated(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -620,6 +630,7 @@ func TestClusterLimitsEachClient(t *testing.T) {
 			time.Sleep(time.Second / 30)
 		}
 
+		// The last request comes before the 3 s are over, so a client gets a little less. The 2 allows for that.
 		want := 40 // a burst of 10, and 10 a second for 3 s
 		for _, client := range clients {
 			if got := admitted[client]; got < want-2 || got > want {

@@ -28,6 +28,7 @@ func TestLocalShare(t *testing.T) {
 		{name: "one of five", members: 5, minNodes: 1, wantAtOnce: 20, wantASecondLater: 10},
 		{name: "min_nodes above the members", members: 1, minNodes: 10, wantAtOnce: 10, wantASecondLater: 5},
 		{name: "no members known yet", members: 0, minNodes: 1, wantAtOnce: 100, wantASecondLater: 50},
+		// But it refills at only 50 / 1000 a second.
 		{name: "a share is at least one request", members: 1000, minNodes: 1, wantAtOnce: 1, wantASecondLater: 0},
 	}
 	for _, test := range tests {
@@ -197,7 +198,7 @@ func TestFullPartitionAdmitsOneLimit(t *testing.T) {
 		var nodes []*Limiter
 		for range 3 {
 			node := redis.startManualNode(t, Options{Size: func() int { return members }})
-			sendRequest(t, node, ann)
+			sendRequest(t, node, ann) // while the node still sees three members
 			nodes = append(nodes, node)
 		}
 		admitted := 3 // one on each node so far
@@ -212,7 +213,7 @@ func TestFullPartitionAdmitsOneLimit(t *testing.T) {
 		}
 
 		most := burst + rate*seconds
-		least := most - 3*rate // leaves room for tokens that were leased or unused
+		least := most - 3*rate // slack for tokens that were leased or unused
 		if admitted < least || admitted > most {
 			t.Errorf("three isolated nodes admitted %d in %d s, want %d to %d", admitted, seconds, least, most)
 		}

@@ -81,6 +81,7 @@ func TestRefundReachesAllNodesOnce(t *testing.T) {
 			t.Errorf("then node A admits %d, want 0", got)
 		}
 
+		// A bucket cannot become more than full.
 		if got := testutil.Must(nodeA.Refund(ann, 1000)); got.Used != 0 {
 			t.Errorf("after a refund of more than was used got %+v, want 0 used", got)
 		}
@@ -98,6 +99,7 @@ func TestRedisRateCanUseABucketAfterRefund(t *testing.T) {
 		sendRequests(t, node, 60, ann)
 		testutil.Must(node.Refund(ann, 30))
 
+		// The library takes 10 tokens. It adds "rate:" to the key by itself.
 		sameLimit := redis_rate.Limit{Rate: 100, Burst: 100, Period: time.Hour}
 		got, err := redis_rate.NewLimiter(redis.Client(t)).AllowN(t.Context(), "test:{r:ann}", sameLimit, 10)
 

@@ -25,6 +25,8 @@ func TestMetricsCountDecisionsCallsAndOutages(t *testing.T) {
 		beginOutage(node)
 		sendRequest(t, node, ip)
 
+		// The labels of a decision are its result, the scope of the limit, and who has decided. An admission counts for
+		// each of its limits, and a denial only for the one that rejects.
 		metrics := gatherMetrics(t, registry)
 		for name, want := range map[string]float64{
 			"gateway_limiter_decisions_total{allowed,user,redis}":     2,
@@ -54,6 +56,7 @@ func TestMetricsCountDecisionsCallsAndOutages(t *testing.T) {
 			}
 		}
 
+		// How many connections are open does not matter, so the bounds are those of the pool.
 		idle := metrics["gateway_limiter_redis_connections{idle}"]
 		inUse := metrics["gateway_limiter_redis_connections{in_use}"]
 		if total := idle + inUse; total < 1 || total > redisclient.MaxConns {

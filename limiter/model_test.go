@@ -18,7 +18,7 @@ func TestDecisionsMatchReference(t *testing.T) {
 	for _, fault := range []redisFault{noFault, alwaysDown, outages, lostData, oldData} {
 		t.Run(string(fault), func(t *testing.T) {
 			t.Parallel()
-			for seed := range testutil.Size[uint64](1, 8) {
+			for seed := range testutil.Size[uint64](1, 8) { // 1 seed, or 8 with FULL=1
 				synctest.Test(t, func(t *testing.T) { compareWithReference(t, fault, rand.New(rand.NewPCG(seed, 1))) })
 			}
 		})

@@ -54,7 +54,7 @@ func TestFieldsKeepPathTextAndCause(t *testing.T) {
 	want := []field{
 		{"s.claims.a: b", "must be: short"},
 		{"s.file", "cannot read: no file"},
-		{"s", "cannot read: no file"},
+		{"s", "cannot read: no file"}, // an error without a path gets only that of its section
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
@@ -62,6 +62,7 @@ func TestFieldsKeepPathTextAndCause(t *testing.T) {
 	if !errors.Is(err, cause) {
 		t.Errorf("%v has lost its cause", err)
 	}
+	// Section works on a copy, so an error can be used in several sections.
 	if got := shared.Error(); got != "claims.a: b: must be: short" {
 		t.Errorf("Section has changed its argument to %q", got)
 	}

@@ -80,6 +80,7 @@ func TestLookupWaitsBrieflyAndThenUsesThePreviousAnswer(t *testing.T) {
 		answers <- "no such host"
 		lookUpAndExpect(result{addr: "10.0.0.2", err: "no such host", after: staleDelay})
 
+		// A closed resolver fails at once, and hands out no address.
 		resolver.Close()
 		lookUpAndExpect(result{err: "closed", after: 0})
 	})
@@ -104,7 +105,7 @@ func TestSlowDNSDoesNotLeadToFormerAddress(t *testing.T) {
 		defer resolver.Close()
 
 		resolver.Prefetch("redis")
-		time.Sleep(time.Until(movedAt) + RefreshInterval + time.Second)
+		time.Sleep(time.Until(movedAt) + RefreshInterval + time.Second) // the second covers the slow answer
 
 		got, err := resolver.Lookup(t.Context(), "redis")
 		if joinSorted(got) != "10.0.0.2" {
@@ -151,6 +152,7 @@ func TestDialerUsesLastKnownAddressWhileDNSIsDown(t *testing.T) {
 					}
 				}
 
+				// Before the outage, near its end, and at the very moment of the move. No dial waits beyond staleDelay.
 				expectDialAt(time.Now(), "dialed 10.0.0.1:1")
 				expectDialAt(upAt.Add(-time.Minute), "dialed 10.0.0.1:1 (last known address; server misbehaving)")
 				expectDialAt(movedAt, "dialed 10.0.0.2:1")
@@ -166,7 +168,7 @@ func TestDialerTriesEveryAddress(t *testing.T) {
 			return []netip.Addr{
 				netip.IPv6Loopback(),
 				netip.MustParseAddr("10.0.0.1"),
-				netip.MustParseAddr("::ffff:10.0.0.2"),
+				netip.MustParseAddr("::ffff:10.0.0.2"), // is dialed as 10.0.0.2
 			}, nil
 		}
 		resolver := NewResolver(Options{StaleDelay: time.Second, Lookup: lookUp})
@@ -190,6 +192,7 @@ func TestDialerTriesEveryAddress(t *testing.T) {
 			t.Errorf("got %v after %s, want a connection after %s", err, time.Since(start), attemptDelay)
 		}
 
+		// If all addresses fail, the caller learns why.
 		_, err = dial(t.Context(), "tcp", "redis:2")
 		if !errors.Is(err, io.EOF) {
 			t.Errorf("got %v, want the error of an address", err)

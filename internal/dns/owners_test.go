@@ -109,6 +109,7 @@ func TestDialerUsesOldAddressOnlyForItsOwnService(t *testing.T) {
 					return conn
 				}
 
+				// The resolver watches the first connection, and must close it once the address has a new owner.
 				host.set(hostState{container: "redis"})
 				first := resolver.CloseWhenGone("redis:6379", expectConnects("at the start", true))
 
@@ -129,6 +130,7 @@ func TestDialerUsesOldAddressOnlyForItsOwnService(t *testing.T) {
 					t.Errorf("the restart has affected another port: %v", err)
 				}
 
+				// A successful lookup ends both the distrust and the report.
 				host.set(hostState{container: "redis"})
 				expectConnects("after the outage", true)
 				if len(resolver.Unresolved()) != 0 {
@@ -246,7 +248,7 @@ func (d *scriptedDNS) newResolver() *Resolver {
 // Connections to a former address are closed only if lookups have failed before.
 func TestWhichAddressesAndConnectionsStay(t *testing.T) {
 	t.Parallel()
-	notFound := &net.DNSError{Err: "no such host", IsNotFound: true}
+	notFound := &net.DNSError{Err: "no such host", IsNotFound: true} // has no Name, so it prints as "lookup : ..."
 
 	tests := []struct {
 		name   string

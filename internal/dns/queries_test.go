@@ -190,6 +190,7 @@ func TestDialsFollowANameWhoseLookupsStayPartial(t *testing.T) {
 			DistrustAfterDialError: true,
 			StaleDelay:             50 * time.Millisecond,
 			Lookup: func(ctx context.Context, _ string) ([]netip.Addr, error) {
+				// A real lookup records in this log which name it has asked for, and which queries were answered.
 				log := ctx.Value(queryLogKey{}).(*queryLog)
 				log.lastFQDN = fqdn
 				if !hasMoved.Load() {
@@ -226,7 +227,8 @@ func TestDialsFollowANameWhoseLookupsStayPartial(t *testing.T) {
 			t.Fatal("right after the move, the new address is known already")
 		}
 
-		// Once a partial answer has arrived, every dial works, although none can wait for a lookup.
+		// Once a partial answer has arrived, every dial works, although none can wait for a lookup. The minute
+		// is ample for that answer, and the 20 s of dials span more than one further lookup.
 		time.Sleep(time.Minute)
 		for range 20 {
 			if err := dial(); err != nil {
@@ -269,6 +271,7 @@ func TestLookupsWithFailedQueriesKeepKnownAddresses(t *testing.T) {
 		dualStack := zone{shopA: "10.0.0.1", shopAAAA: "fd00::1"}
 
 		for _, fault := range []string{lost, servfail, refused, overTCP + lost, overTCP + servfail, overTCP + cutOff} {
+			// Where a faulty zone appears twice, the address must also survive a second failure in a row.
 			noA := zone{shopA: fault, shopAAAA: "fd00::1"}
 			f("A is "+fault, testCase{
 				lookups:   []zone{dualStack, noA, noA},
@@ -327,6 +330,7 @@ func TestLookupsWithFailedQueriesKeepKnownAddresses(t *testing.T) {
 			wantAddrs: "10.0.0.1",
 			wantErr:   true,
 		})
+		// The answer confirms the only known address, so nothing is kept and there is no error.
 		f("a later search domain has the same address", testCase{
 			lookups:   []zone{ipv4, {shopA: lost, corpA: "10.0.0.1"}},
 			wantAddrs: "10.0.0.1",
@@ -370,7 +374,7 @@ func TestLookupsWithFailedQueriesKeepKnownAddresses(t *testing.T) {
 			name, lookUpIn := newNameWithZones(t)
 			lookUpIn(dualStack)
 			conn := newFakeConn("10.0.0.1")
-			name.conns[conn] = netip.MustParseAddr("10.0.0.1")
+			name.conns[conn] = netip.MustParseAddr("10.0.0.1") // as CloseWhenGone registers it
 			// The last answer was partial, and so is the next. That must not count as a recovery from a failure, which
 			// closes the connections to former addresses.
 			name.state.Err = &PartialError{Answered: name.state.Addrs[:1]}

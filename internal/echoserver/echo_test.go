@@ -69,11 +69,12 @@ func TestAnswerDescribesTheRequest(t *testing.T) {
 		URI:    "/a%2Fb/../c?x=1&x=2",
 		Proto:  "HTTP/1.1",
 		Host:   strings.TrimPrefix(web.URL, "http://"),
-		Remote: got.Remote,
+		Remote: got.Remote, // has a random port; checked below
 		Query:  map[string][]string{"x": {"1", "2"}},
 		Headers: map[string][]string{
-			"X-Two":           {"1", "2"},
-			"Content-Length":  {"5"},
+			"X-Two":          {"1", "2"},
+			"Content-Length": {"5"},
+			// Go's client adds these two.
 			"User-Agent":      {"Go-http-client/1.1"},
 			"Accept-Encoding": {"gzip"},
 		},
@@ -145,7 +146,7 @@ func TestRequestChoosesStatusAndSize(t *testing.T) {
 		{query: "size=0", wantStatus: 200, wantSize: new(0)},
 		{query: "size=100000", wantStatus: 200, wantSize: new(100000)},
 		{query: "size=7&status=500", wantStatus: 500, wantSize: new(7)},
-		{query: "delay_ms=1", wantStatus: 200},
+		{query: "delay_ms=1", wantStatus: 200}, // only accepted here; the delay is not measured
 		{headers: []string{"X-Echo-Status", "418"}, wantStatus: 418},
 		{query: "status=502", headers: []string{"X-Echo-Status", "418"}, wantStatus: 502},
 	}
@@ -198,6 +199,7 @@ func TestResetBreaksTheConnectionBeforeOrInTheResponse(t *testing.T) {
 	_, web := startEcho(t)
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 
+	// Before the response. The client may see the broken connection as a reset or as its end.
 	_, err := client.Post(web.URL+"/?reset=1", "", nil)
 	if !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, io.EOF) {
 		t.Errorf("reset=1: got error %v, want a reset connection", err)
@@ -250,8 +252,8 @@ func TestMalformedAndHalfClosed(t *testing.T) {
 	f("half_close=after", "\r\n\r\nid-7") // a response whose body is the request ID
 }
 
-// With fail=N, the first N requests for a path fail, with 503 unless they name another status. All requests here have
-// the request ID "same".
+// With fail=N, the first N requests for a path fail, with 503 unless they name another status. The server counts all
+// requests, failed or not, by path and by request ID. All requests here have the ID "same".
 func TestFailThenSucceed(t *testing.T) {
 	t.Parallel()
 	server, web := startEcho(t)

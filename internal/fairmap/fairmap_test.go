@@ -64,7 +64,7 @@ func TestMapGrowsForPinnedValuesAndShrinksAgain(t *testing.T) {
 	const size, pinned = 100, 300
 	m := New[string]()
 
-	// Pinned values are never evicted, but the others stay limited.
+	// Pinned values are never evicted, but the others stay limited: there are never more than size of them.
 	for i := range pinned {
 		add(m, size, fmt.Sprint("users pinned ", i))
 	}

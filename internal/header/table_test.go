@@ -58,7 +58,7 @@ func TestIsCredential(t *testing.T) {
 		"REMOTE_USER":       true,
 		"Sec-Fetch-User":    false,
 		"Sec-WebSocket-Key": false,
-		"User-Agent":        false,
+		"User-Agent":        false, // has "user", but not after a hyphen
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := IsCredential(name); got != want {
@@ -89,6 +89,7 @@ func TestFieldsLeavesCookiesAsTheyAre(t *testing.T) {
 		if got, want := string(Cookies(h)), `a={"b":1}; c`; got != want {
 			t.Errorf("%s has the cookies %s, want %s", name, got, want)
 		}
+		// The header between the two cookies must not get lost.
 		if got := string(h.Peek("X")); got != "1" {
 			t.Errorf("%s has X: %s, want 1", name, got)
 		}
@@ -109,6 +110,7 @@ func TestFieldsDoesNotParseCookies(t *testing.T) {
 		}
 	})
 
+	// Parsing would need at least one for each cookie. A few others do not matter.
 	if allocations >= cookies {
 		t.Errorf("got %.0f allocations for %d cookies", allocations, cookies)
 	}

@@ -57,7 +57,7 @@ func TestMeterFindsTheNumberAtItsPath(t *testing.T) {
 	f(testCase{path: "total", body: `{"total":7}`, want: 7, wantFound: true})
 	f(testCase{path: "total", body: `{"total":7.2}`, want: 8, wantFound: true}) // rounded up
 	f(testCase{path: "total", body: `{"total":1e3}`, want: 1000, wantFound: true})
-	f(testCase{path: "total", body: `{"\u0074otal":5}`, want: 5, wantFound: true})
+	f(testCase{path: "total", body: `{"\u0074otal":5}`, want: 5, wantFound: true}) // an escaped t
 
 	// Only the exact path in the document counts, never what a model has written.
 	f(testCase{
@@ -101,7 +101,7 @@ func TestMeterFindsTheNumberAtItsPath(t *testing.T) {
 		want:      12,
 		wantFound: true,
 	})
-	f(testCase{
+	f(testCase{ // 99 is inside a string, and 98 is in a comment line
 		path: "usage.total",
 		body: "data: {\"text\":\"data: {\\\"usage\\\":{\\\"total\\\":99}}\"}\n\n: {\"usage\":{\"total\":98}}\n",
 	})
@@ -186,7 +186,7 @@ func TestMeterMatchesEncodingJSON(t *testing.T) {
 		}
 	}
 
-	// The comparison would prove little if the path hardly ever led to a number.
+	// The comparison would prove little if the path hardly ever led to a number. 500 is an arbitrary 1 %.
 	if found < 500 {
 		t.Errorf("only %d documents have a number", found)
 	}

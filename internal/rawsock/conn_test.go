@@ -98,6 +98,7 @@ func TestDataBeforeEOFIsRead(t *testing.T) {
 	far.Write([]byte("last"))
 	far.CloseWrite()
 
+	// A read into an empty buffer must not be taken for the end, although it returns 0 bytes too.
 	if n, err := conn.Read(nil); n != 0 || err != nil {
 		t.Errorf("an empty read returns %d and %v", n, err)
 	}
@@ -145,6 +146,7 @@ func TestDeadlineAndCloseInterruptBlockedCalls(t *testing.T) {
 			interrupt(conn)
 			wg.Wait()
 
+			// After Close, the far end can read all that was sent.
 			conn.Close()
 			if rest, _ := io.Copy(io.Discard, far); first+int(rest) != written {
 				t.Errorf("%d bytes have arrived, but Write returned %d", first+int(rest), written)
@@ -161,7 +163,7 @@ func TestConnectionWorksAfterTimeout(t *testing.T) {
 	conn, far := connect(t)
 	buffer := make([]byte, 2)
 
-	conn.SetDeadline(time.Unix(1, 0))
+	conn.SetDeadline(time.Unix(1, 0)) // long past
 	if _, err := conn.Read(buffer); !os.IsTimeout(err) {
 		t.Errorf("got %v, want a timeout", err)
 	}

@@ -124,7 +124,7 @@ func TestLongTimeoutAlsoAppliesToConnecting(t *testing.T) {
 	t.Parallel()
 	config := DefaultConfig()
 	config.Addrs = []string{"redis.test:6379"}
-	config.TimeoutMS = 5000
+	config.TimeoutMS = 5000 // the dial must get at least these 5 s
 
 	firstDeadline := make(chan time.Time, 1)
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {

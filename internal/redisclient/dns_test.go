@@ -91,6 +91,7 @@ func TestClientConnectsWhileDNSIsDown(t *testing.T) {
 
 			isDNSDown.Store(true)
 			expectNewConnection("while DNS is down")
+			// Twice: the first failed lookup must not erase the address.
 			expectNewConnection("while DNS is still down")
 		})
 	}

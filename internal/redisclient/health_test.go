@@ -201,6 +201,7 @@ func TestThreeProbesCloseTheBreaker(t *testing.T) {
 // On its own, a node probes 250, 750, 1750, 3750, 7750 and 12750 ms after an outage has begun. But it looks at its
 // peers every 100 ms, and probes early if one has reconnected to Redis. Each backoff lasts for at least 250 ms. For
 // redialWindow, which is 2 s, after a peer has reconnected, a failed dial is repeated after just these 250 ms.
+// So a peer that reconnects at 9050 ms is noticed at 9100 ms, and 7 repeated dials fit into the window.
 func TestBackoffEndsWhenPeersRecover(t *testing.T) {
 	t.Parallel()
 	const ms = time.Millisecond
@@ -347,6 +348,7 @@ func TestBreakerDoesNotFlap(t *testing.T) {
 			}
 		}
 
+		// Neither bound is derived: 2 shows that it has closed and opened again, and 60 is what counts as rare.
 		if got := breaker.outages.Load(); got < 2 || got > 60 {
 			t.Errorf("opened %d times in a minute, want several times, but at most once a second", got)
 		}

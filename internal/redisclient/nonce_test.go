@@ -47,6 +47,7 @@ func TestNoncesOverlapOnlyOnTheSameRedis(t *testing.T) {
 				redis.FastForward(step) // expires keys
 				otherRedis.FastForward(step)
 
+				// Nonces are known once a node has read two. They overlap if the nodes have one in common.
 				if a, b := nodeA.Nonces(), nodeB.Nonces(); a.AreKnown() && b.AreKnown() && !a.Overlap(b) {
 					t.Fatalf("the nodes of one server have the nonces %q and %q, want one in common", a, b)
 				}

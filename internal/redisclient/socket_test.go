@@ -27,6 +27,7 @@ func TestClosedConnectionDeliversNoMoreCalls(t *testing.T) {
 	resolver := dns.NewResolver(dns.Options{Lookup: dns.System})
 	defer resolver.Close()
 	var noTLS *tls.Config
+	// The dialer of all connections to Redis. Its resolver and its generation counter play no part here.
 	dial := safeDialer(new(net.Dialer).DialContext, resolver, new(atomic.Int64), noTLS, testutil.Timeout)
 	client, err := dial(t.Context(), "tcp", listener.Addr().String())
 	if err != nil {
@@ -39,7 +40,7 @@ func TestClosedConnectionDeliversNoMoreCalls(t *testing.T) {
 	defer server.Close()
 
 	// A server that does not read stands in for the partition. The client writes until all buffers are full.
-	calls := make([]byte, 16<<20)
+	calls := make([]byte, 16<<20) // more than the buffers hold
 	_ = client.SetWriteDeadline(time.Now().Add(50 * time.Millisecond))
 	written, _ := client.Write(calls)
 	_ = client.Close()

@@ -41,7 +41,7 @@ func TestURLSetsAddressCredentialsDatabaseAndTLS(t *testing.T) {
 	f("redis://redis", settings{addr: "redis:6379"})
 	f("redis://[::1]/", settings{addr: "[::1]:6379"})
 	f("redis://:@redis:7000/3", settings{addr: "redis:7000", db: 3})
-	f("redis://pass@redis", settings{addr: "redis:6379", password: "pass"})
+	f("redis://pass@redis", settings{addr: "redis:6379", password: "pass"}) // without a colon, it is the password
 	f("rediss://:a+b=@a.example:6380/0", settings{addr: "a.example:6380", password: "a+b=", hasTLS: true})
 	f("rediss://default:pass@a.example:25061",
 		settings{addr: "a.example:25061", username: "default", password: "pass", hasTLS: true})

@@ -32,13 +32,14 @@ func TestOnlyEntriesThatCannotBeDecryptedAreDeleted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := newCluster(t, 1, MapOptions{Capacity: 10})
 		node, redis := cluster.nodes[0], cluster.redis
-		hash := node.storeFromTheFuture("\x02\xff") // cannot be decoded
+		hash := node.storeFromTheFuture("\x02\xff") // format version 2, and a length that breaks off
 		redis.hashes[hash]["forged"] = redisclient.Field{
 			Name:    "forged",
 			Version: strings.Repeat("0", 28), // a version has 28 digits
 			Value:   []byte("x"),             // cannot be decrypted
 		}
 
+		// The first round reads the hash. The other two must find no reason to read it again.
 		for range 3 {
 			if err := node.reconcile(); err != nil || !node.IsLoaded() {
 				t.Fatalf("got %v and loaded %t, want a loaded map", err, node.IsLoaded())
@@ -63,7 +64,7 @@ func TestUnknownFieldsOfAnEntryArePassedOn(t *testing.T) {
 		const entry = "\x01a" + "\x011" + // the key "a" and the value "1", each after its length
 			"\x00\x00\x01\x00" + // the version and the expiry
 			"\x03new" // a field that this release does not know
-		hash := first.storeFromTheFuture("\x02\x0c" + entry) // the header ends with the length of the entry
+		hash := first.storeFromTheFuture("\x02\x0c" + entry) // format version 2, and the length of the entry (12)
 
 		// The entry goes from Redis to the first node, on to the second, and back into an empty Redis.
 		_ = first.reconcile()
@@ -73,6 +74,7 @@ func TestUnknownFieldsOfAnEntryArePassedOn(t *testing.T) {
 
 		second.expectEntries(entries{"a": "1"})
 
+		// Decrypted, what the second node has stored still ends with the unknown field.
 		key := second.group.options.Store.keyring.Keys()[0]
 		field := redis.hashes[hash][key.Hide(" a")] // the map's name is empty
 		plain, err := key.Open(nil, nil, field.Value, associatedData(hash, field))

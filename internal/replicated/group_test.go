@@ -31,7 +31,7 @@ func TestReplicasConvergeOnTheLastWrite(t *testing.T) {
 			}
 
 			want := entries{}
-			redisHasAll := true
+			redisHasAll := true // only then may a node restart, which empties its map
 			for step := range 60 {
 				time.Sleep(3 * time.Minute)
 				node := cluster.nodes[random.IntN(4)]
@@ -49,10 +49,10 @@ func TestReplicasConvergeOnTheLastWrite(t *testing.T) {
 					cluster.redis.loseData()
 					redisHasAll = false
 
-				case 2:
+				case 2: // an exchange with a member
 					node.pushPull(cluster.nodes[random.IntN(4)])
 
-				case 3:
+				case 3: // a comparison with Redis, which restores there what it has lost
 					redisHasAll = node.reconcile() == nil
 
 				default: // a write; a third of them are deletions
@@ -203,7 +203,7 @@ func TestRunStoresWhatWasNotDurable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := newCluster(t, 2, MapOptions{Capacity: 10})
 		writer, member := cluster.nodes[0], cluster.nodes[1]
-		_ = member.reconcile()
+		_ = member.reconcile() // the member has already found Redis in order once
 		cluster.redis.err = errDown
 		writer.setAndCommit("a", "1")
 		cluster.redis.err = nil
@@ -220,7 +220,8 @@ func TestRunStoresWhatWasNotDurable(t *testing.T) {
 		go member.group.Run(t.Context())
 		expectStoredSoon()
 
-		// It stores the entry again whenever Redis loses it.
+		// It stores the entry again whenever Redis loses it. Twice: the second loss looks just like the first, and must
+		// not pass for a state that was already dealt with.
 		cluster.redis.loseData()
 		expectStoredSoon()
 		cluster.redis.loseData()
@@ -299,7 +300,7 @@ func TestAClockThatIsAheadDeletesNothingInRedis(t *testing.T) {
 	})
 }
 
-// Two nodes each add an entry at the same time, although there is only room for one.
+// Two nodes each add an entry at the same time, although there is only room for one. The merge keeps both.
 func TestFullMapsConverge(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -406,6 +407,7 @@ func TestWritesDoNotWaitForThePauseBetweenScans(t *testing.T) {
 		writer.setLocally("b", "2")
 		reconcileAndExpectInRedis(entries{"a": "1", "b": "2"})
 
+		// After a loss of data, that includes the entries that it has written before.
 		cluster.redis.loseData()
 		reconcileAndExpectInRedis(entries{"a": "1", "b": "2"})
 	})
@@ -458,7 +460,7 @@ func TestAnInterruptedPullIsResumed(t *testing.T) {
 		time.Sleep(pageTimeout)
 		starting.group.resumePulls()
 		cluster.deliver()
-		starting.group.resumePulls()
+		starting.group.resumePulls() // finds that no pull is left, and only then marks the map as loaded
 		if !starting.IsLoaded() {
 			t.Error("the map is not loaded after all pulls")
 		}
@@ -530,7 +532,8 @@ func TestTrafficDependsOnTheDifferenceNotOnTheSize(t *testing.T) {
 			}
 		}
 
-		// A new node gets one copy of the map with some overhead, and not one from each member.
+		// A new node gets one copy of the map with some overhead, and not one from each member. Half a copy is
+		// allowed for the overhead.
 		expectTraffic("a node joins three others", keys*valueSize*3/2, func() {
 			for _, node := range cluster.nodes[:3] {
 				node.send([]string{joining.name}, node.digests())
@@ -541,16 +544,17 @@ func TestTrafficDependsOnTheDifferenceNotOnTheSize(t *testing.T) {
 			t.Errorf("the new node has %d keys, loaded %t; want all, true", len(joining.index), joining.IsLoaded())
 		}
 
-		// Each side sends only its 256 digests, of up to 7 bytes each.
+		// Each side sends only its 256 digests, of up to 7 bytes each. That is 1792, rounded up.
 		expectTraffic("nothing differs", 2*2000, func() {
 			writer.pushPull(member)
 			_ = member.reconcile()
 		})
 
-		// Three members and Redis get a copy of the entry.
+		// Three members and Redis get a copy of the entry: 4 × 200 bytes. The rest is for overhead and slack.
 		expectTraffic("one change", 2000, func() { writer.setAndCommit("one more", value) })
 
-		// Each side pulls the one range of 256 that differs, which has about 80 entries or 18 KB.
+		// Each side pulls the one range of 256 that differs, which has about 80 entries or 18 KB. With the digests,
+		// that makes 40 KB. The rest is slack.
 		expectTraffic("a lost change", 60_000, func() {
 			writer.setLocally("lost", "v")
 			writer.pushPull(member)
@@ -565,6 +569,7 @@ func FuzzMerge(f *testing.F) {
 	replica := group.NewMap(MapOptions{Name: "m", Capacity: capacity})
 	change := testutil.Must(replica.Set("a", []byte("1"), time.Time{}))
 
+	// The seeds are valid messages: the digests, a commit, and a page of a pull.
 	f.Add(testutil.Must(group.MarshalBinary()))
 	f.Add(group.encodeChanges(commitID, []Change{change}))
 	f.Add(group.encodePage([]byte(replica.options.Name), cursor{}, &[ranges]uint32{}))

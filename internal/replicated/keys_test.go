@@ -21,7 +21,7 @@ func TestEntriesSurviveAChangeOfTheClusterKey(t *testing.T) {
 		node.setAndCommit("a", "1")
 		_ = node.reconcile()
 
-		// A start with a wrong key does no harm either.
+		// A start with a wrong key does no harm either: what it writes must not replace the entry.
 		_ = node.restartAndLoad("wrong")
 		node.setAndCommit("a", "of another cluster")
 
@@ -96,7 +96,7 @@ func TestNodeWithAWrongKeyAdoptsANewOwner(t *testing.T) {
 			t.Fatalf("got %v, want the node with the new key to be fenced off", err)
 		}
 
-		cluster.redis.loseData()
+		cluster.redis.loseData() // also deletes the record of owners
 		if err := owner.restartAndLoad("new"); err != nil {
 			t.Fatal(err)
 		}
@@ -170,7 +170,7 @@ func TestRotationSurvivesALossOfData(t *testing.T) {
 		ownersAfterLoss func(before []string) []string // newest first
 	}{
 		{"empty Redis", func([]string) []string { return nil }},
-		{"old backup", func(before []string) []string { return before[1:] }},
+		{"old backup", func(before []string) []string { return before[1:] }}, // from before the new key
 		{"a node with a wrong key has found Redis empty", func([]string) []string { return []string{"wrong"} }},
 	}
 	for _, test := range tests {
@@ -198,6 +198,7 @@ func TestRotationSurvivesALossOfData(t *testing.T) {
 					t.Fatalf("during the rotation: %v", err)
 				}
 
+				// A second loss must not lock out the node that now has only the new key.
 				loseData()
 				if err := ahead.reconcile(); err != nil {
 					t.Errorf("after the rotation: %v", err)
@@ -255,6 +256,7 @@ func TestOnlyTheOwnerDecidesWhetherAKeyIsWrong(t *testing.T) {
 			t.Error("the key does not count as wrong, although Redis has another owner")
 		}
 
+		// The node remembers the owner, so it does not take over an empty Redis.
 		cluster.redis.loseData()
 		expectFailureToLoad()
 		if !store.HasWrongKey() {

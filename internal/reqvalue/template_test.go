@@ -76,6 +76,7 @@ func TestValuesAreEscapedForTheirPlace(t *testing.T) {
 	})
 	f(testCase{place: InBody("image/svg+xml"), text: "{user}", value: "<'", want: "&lt;&#39;"})
 	f(testCase{place: InBody("text/javascript"), text: "'{user}'", value: "'+a", want: "'%27%2Ba'"})
+	// A type that the client chooses is unknown too.
 	f(testCase{place: InBody("{header:Accept}"), text: "{user}", value: "<", want: "%3C"})
 }
 
@@ -88,10 +89,11 @@ func FuzzJSONBody(f *testing.F) {
 	f.Fuzz(func(t *testing.T, value string) {
 		text, _ := template.Expand(always(value))
 		var got map[string]string
-		if err := json.Unmarshal([]byte(text), &got); err != nil || len(got) != 3 {
+		if err := json.Unmarshal([]byte(text), &got); err != nil || len(got) != 3 { // path, in and bare
 			t.Fatalf("got %s, %v", text, err)
 		}
 
+		// JSON cannot carry invalid UTF-8, so only a valid value comes back as it was.
 		if utf8.ValidString(value) && (got["bare"] != value || got["in"] != "<"+value+">") {
 			t.Errorf("got %q, want the value %q in both places", got, value)
 		}

@@ -64,6 +64,7 @@ func TestSecretIsNeverPrinted(t *testing.T) {
 		}
 	}
 
+	// The mask still shows whether a secret is set.
 	if want := `{"Password":"***","Keys":["***"],"Unset":""}`; string(asJSON) != want {
 		t.Errorf("got %s, want %s", asJSON, want)
 	}

@@ -241,6 +241,7 @@ func TestSourceLinesHideSecrets(t *testing.T) {
 	f("{server: {host: \"http://me:planted@example.com\", port: x}}")
 	f("{kyes: planted}")
 	f("keys: []\nkeys: planted")
+	// Escaped quotes, characters of several bytes and a line break must not end the mask early.
 	f(`{keys: ["é\" planted", 'é'' planted'], server: 5}`)
 	f("{server: 5, keys: 'a'' planted\n  b'}")
 }
