@@ -54,7 +54,7 @@ func TestSetsCredentialFindsACredentialThatAllClientsShare(t *testing.T) {
 		{
 			name:         "a fixed credential for the route",
 			routeSets:    headers{"Authorization": "a"},
-			upstreamSets: headers{"X-Tenant": "b"},
+			upstreamSets: headers{"X-Tenant": "b"}, // no credential, and it leaves the route's in place
 			want:         true,
 		},
 		{

@@ -55,10 +55,12 @@ func TestFamilyThatAcceptsConnectionsIsUsed(t *testing.T) {
 			checkBackends(t, route, want)
 		}
 
+		// The route starts with IPv4, but the server listens only on IPv6.
 		network.setStatus(loopback6, 200)
 		checkRequestsMoveTo(loopback6)
 		time.Sleep(2 * dns.RefreshInterval) // the next lookups do not change the family
 
+		// The server moves to IPv4, and the route follows it again.
 		network.setStatus(loopback6, refusesConnections)
 		network.setStatus(loopback4, 200)
 		checkRequestsMoveTo(loopback4)
@@ -103,7 +105,7 @@ func TestFamilyChangesOnlyIfJustTheOtherOneWorks(t *testing.T) {
 				proxy, route := newDualStackRoute(newFakeNetwork(test.listening...), ips, withBreakerFailures(1000))
 				defer closeAndWait(proxy)
 
-				for range 4 {
+				for range 4 { // enough to try both IPv4 addresses; the limit of 1000 keeps breakers out of it
 					_, _ = tryGet(t, route, "/")
 					time.Sleep(time.Second) // the family is checked again after familyCheckInterval, which is 0.5 s
 				}
@@ -152,6 +154,7 @@ func TestHealthChecksFindTheFamily(t *testing.T) {
 		proxy, route := newDualStackRoute(network, []string{"127.0.0.1", "::1"}, withBreakerFailures(1))
 		defer closeAndWait(proxy)
 
+		// A reload adds the health check.
 		config := route.config
 		config.HealthCheck = &pool.HealthCheckConfig{Path: "/", IntervalMS: 1000, TimeoutMS: 300}
 		activate(proxy, addRoute(proxy, config))

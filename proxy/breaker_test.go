@@ -61,7 +61,7 @@ func TestBreakersAreShared(t *testing.T) {
 		t.Errorf("the upstream got %d requests, want 5 from node a and 1 from node b", got)
 	}
 
-	// Node b has logged and counted all of that.
+	// Node b has logged and counted all of that. The log names the peer that has caused the suspicion.
 	if want := `"state":"open","cause":"suspicion","by":"a"`; !strings.Contains(log.String(), want) {
 		t.Errorf("the log says %s, want %s", log, want)
 	}
@@ -93,7 +93,7 @@ func TestNodeThatJoinsLaterLearnsOfOpenBreakersByAntiEntropy(t *testing.T) {
 	}
 	newRoute(newNode, upstream.url)
 
-	checkBreaker(t, newNode, "suspect")
+	checkBreaker(t, newNode, "suspect") // a peer's word alone does not open a breaker
 }
 
 func TestOperatorCanOverrideABreaker(t *testing.T) {
@@ -103,7 +103,7 @@ func TestOperatorCanOverrideABreaker(t *testing.T) {
 	route := newRoute(proxy, upstream.url)
 
 	// "open" rejects the requests to a working backend, and tells clients when the override ends.
-	// The clock is real, so a part of the minute may have passed by then.
+	// The clock is real, so a part of the minute may have passed by then: 10 s are slack.
 	testutil.Must(proxy.Override(upstream.addr, "open", time.Minute))
 	_, err := tryGet(t, route, "/")
 	if open, ok := errors.AsType[*OpenError](err); !ok || open.RetryAfter < 50*time.Second {
@@ -218,7 +218,7 @@ func TestUpstreamThatShedsLoadIsNotDead(t *testing.T) {
 			}
 		}
 
-		// The upstream is busy with this request throughout the test.
+		// The upstream is busy with this request throughout the test. timeout_ms is long enough for it.
 		var inProgress sync.WaitGroup
 		defer inProgress.Wait()
 		inProgress.Go(func() { mustGet(t, route, "/work/1m") })

@@ -78,7 +78,7 @@ func TestChunksCanArriveInAnyParts(t *testing.T) {
 		"5;name=value\r\nthree\r\n" +
 		"4\r\nfour\r\n" +
 		"0\r\nX-Sum: 4\r\n\r\n"
-	const want = "<>" + "one" + "2\r\ntw\r\no\r\n" + "three" + "four"
+	const want = "<>" + "one" + "2\r\ntw\r\no\r\n" + "three" + "four" // for "<>", see below
 
 	for cut := range len(body) {
 		response := startChunkedResponse(t)
@@ -113,6 +113,7 @@ func TestChunksCanArriveInAnyParts(t *testing.T) {
 // One read returns all complete chunks, and does not wait for the rest of an incomplete one.
 func TestChunksThatHaveArrivedAreSentTogether(t *testing.T) {
 	t.Parallel()
+	// After three complete chunks comes nothing, a part of a fourth one, or the last chunk without its final line.
 	for _, incomplete := range []string{"", "1", "1\r\n", "1\r\nd\r", "0\r\n"} {
 		t.Run(testutil.CaseName(incomplete), func(t *testing.T) {
 			response := startChunkedResponse(t)
@@ -140,7 +141,7 @@ func TestMalformedChunksAreErrors(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			response := startChunkedResponse(t)
-			response.upstreamSends(chunk + "0\r\n\r\n")
+			response.upstreamSends(chunk + "0\r\n\r\n") // with a correct end, so only the chunk is at fault
 
 			err := response.copyToClient()
 
@@ -156,7 +157,7 @@ func TestRestOfAChunkIsNoChunk(t *testing.T) {
 	t.Parallel()
 	const rest = "1\r\na\r\n" // looks like a chunk
 	response := startChunkedResponse(t)
-	response.upstreamSends("7\r\n" + "x" + rest + "\r\n" + "0\r\n\r\n")
+	response.upstreamSends("7\r\n" + "x" + rest + "\r\n" + "0\r\n\r\n") // one chunk of 1 + 6 bytes
 
 	if _, err := io.ReadFull(response.Response.BodyStream(), make([]byte, len("x"))); err != nil {
 		t.Fatal(err)
@@ -171,6 +172,7 @@ func TestRestOfAChunkIsNoChunk(t *testing.T) {
 // The connection ends together with a chunk, but before the last one. The gateway must not wait for more.
 func TestConnectionThatEndsRightAfterAChunkFailsTheBodyAtOnce(t *testing.T) {
 	t.Parallel()
+	// With a linger of 0, Close resets the connection. -1 is the default.
 	for name, linger := range map[string]int{"close": -1, "reset": 0} {
 		t.Run(name, func(t *testing.T) {
 			response := startChunkedResponse(t, withBodyIdleTimeout(testTimeout))

@@ -131,6 +131,7 @@ func TestTimeLimitOfTheClientDoesNotOpenBreaker(t *testing.T) {
 		route := newRoute(proxy, upstream.url, withTimeoutMS(2000), withBreakerFailures(2))
 
 		// 900 ms is less than the upstream needs, but more than the tenth of timeout_ms below which no timeout counts.
+		// Two of these five would open the breaker if they counted.
 		for range 5 {
 			ctx, cancel := context.WithTimeout(t.Context(), 900*time.Millisecond)
 			if _, err := route.Forward(ctx, newExchange(t, get("/"))); !errors.Is(err, ErrTimeout) {
@@ -159,6 +160,7 @@ func TestLackOfDescriptorsOrPortsDoesNotOpenBreaker(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
+			// The upstream closes each connection, so that every request has to dial.
 			upstream := startUpstream(t, always("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"))
 			dials := 0
 			dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -198,9 +200,10 @@ func TestOneClientCannotOpenBreaker(t *testing.T) {
 				})
 				proxy := newProxy(pool.Options{Dial: upstream.dial, Rand: fixedRand(0)})
 				defer closeAndWait(proxy)
-				route := newRoute(proxy, upstream.url, withTimeoutMS(3000))
+				route := newRoute(proxy, upstream.url, withTimeoutMS(3000)) // so a report fails before it times out
 
-				// 40 requests of the attacker fail together, while the user sends requests for 5 s.
+				// 40 requests from the attacker's two addresses fail together after 2 s. The user sends requests for
+				// 5 s, and those successes excuse the failures.
 				for range 20 {
 					go func() { _ = getFrom(t, route, attackerIPv4, "/report") }()
 					go func() { _ = getFrom(t, route, attackerIPv6, "/report") }()
@@ -399,6 +402,7 @@ func TestEventStreamsThatAreWorkCountAsConnections(t *testing.T) {
 		return err
 	}
 
+	// All streams stay open: twice as many GETs as the quarter, and then the two POSTs that fill it.
 	for i, method := range []string{"GET", "GET", "GET", "GET", "POST", "POST"} {
 		if err := openStream(method); err != nil {
 			t.Errorf("stream %d, a %s: got %v, want a response", i+1, method, err)
@@ -483,6 +487,7 @@ func TestConnectionIsResetIfABodyMayFollow(t *testing.T) {
 		})
 	}
 
+	// None of these may have a body. But each announces one, or has no length that would rule it out.
 	f("HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 40\r\n\r\n")
 	f("HEAD", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
 	f("HEAD", "HTTP/1.1 200 OK\r\n\r\n")

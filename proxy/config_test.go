@@ -81,6 +81,7 @@ func TestInvalidListOfUpstreamsIsRejected(t *testing.T) {
 	t.Parallel()
 	checkRejected(t, withUpstreams(WeightedURL{URL: "http://a"}, WeightedURL{URL: "b"}),
 		"upstreams[1].url: must be an http, https, h2c or h2 URL")
+	// Neither the case of the host, nor the default port, nor a path makes a difference.
 	checkRejected(t, withUpstreams(WeightedURL{URL: "http://a:80"}, WeightedURL{URL: "http://A/x"}),
 		`upstreams[1].url: must differ from upstreams[0] in host or port, got "http://A/x"`)
 	checkRejected(t, func(c *UpstreamConfig) { c.Upstreams = []WeightedURL{{URL: "http://a"}} },
@@ -100,6 +101,7 @@ func TestInvalidBalancingIsRejected(t *testing.T) {
 	t.Parallel()
 	checkRejected(t, withBalance("random"), `balance: must be one of p2c, round_robin, hash, got "random"`)
 
+	// A header or a cookie needs a name.
 	const badHashBy = "hash_by: must be one of ip, user, scheme, host, uri, " +
 		"header:NAME, claim:NAME, query:NAME, cookie:NAME"
 	checkRejected(t, func(c *UpstreamConfig) { c.HashBy = "header:" }, badHashBy+`, got "header:"`)
@@ -166,6 +168,7 @@ func TestInvalidRequestHeaderRulesAreRejected(t *testing.T) {
 		"request_headers.set.content-length: must not be")
 	checkRejected(t, func(c *UpstreamConfig) { c.RequestHeaders.Add = headers{"X": "a\nb"} },
 		"request_headers.add.X: must be text without line breaks")
+	// An empty value gets the same message.
 	checkRejected(t, func(c *UpstreamConfig) { c.RequestHeaders.Add = headers{"X": ""} },
 		"request_headers.add.X: must be text without line breaks")
 }
@@ -213,6 +216,7 @@ func TestRoutesMustAgreeOnUpstreamSettings(t *testing.T) {
 		return UpstreamConfig{URL: "http://users", HealthCheck: check}
 	}
 
+	// Another scheme, and so another port, makes it another upstream.
 	otherUpstream := UpstreamConfig{URL: "https://users", Connections: &pool.ConnectionsConfig{Max: 9}}
 
 	const because = ", which has the same upstream http://users, or be omitted"

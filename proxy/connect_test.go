@@ -67,7 +67,7 @@ func TestConnectTimeoutDecidesWhetherABusyServerIsReached(t *testing.T) {
 				defer proxy.Close()
 
 				config := configFor(test.scheme+"://192.0.2.1", withTimeoutMS(120_000))
-				config.Connections.SetDefaults()
+				config.Connections.SetDefaults() // undoes the 30 s of configFor
 				if test.connectTimeoutMS > 0 {
 					config.Connections.ConnectTimeoutMS = test.connectTimeoutMS
 				}
@@ -101,7 +101,7 @@ func TestLongBackoffIsNotCutShort(t *testing.T) {
 		start := time.Now()
 		_, _ = tryGet(t, addRoute(proxy, config), "/")
 
-		if took := time.Since(start); took < 29*time.Second {
+		if took := time.Since(start); took < 29*time.Second { // 29.7 s, rounded down
 			t.Errorf("the retry came after %v, want 0.99 of 30 s", took)
 		}
 	})

@@ -18,7 +18,7 @@ import (
 func TestDateOfTheUpstreamIsKept(t *testing.T) {
 	t.Parallel()
 	const oldDate = "Sun, 06 Nov 1994 08:49:37 GMT"
-	now := func() time.Time { return time.Date(2026, 12, 24, 18, 0, 0, 0, time.UTC) }
+	now := func() time.Time { return time.Date(2026, 12, 24, 18, 0, 0, 0, time.UTC) } // any time but oldDate
 
 	// Both upstreams send oldDate for /dated, and no Date for other paths.
 	http1 := startUpstream(t, func(_ int, request string) string {
@@ -31,7 +31,7 @@ func TestDateOfTheUpstreamIsKept(t *testing.T) {
 			"4\r\nbody\r\n0\r\nX-T: 1\r\n\r\n"
 	})
 	http2URL, _ := startH2CUpstream(t, func(w http.ResponseWriter, r *http.Request) {
-		w.Header()["Date"] = nil
+		w.Header()["Date"] = nil // or net/http would add one
 		if r.URL.Path == "/dated" {
 			w.Header().Set("Date", oldDate)
 		}
@@ -48,7 +48,7 @@ func TestDateOfTheUpstreamIsKept(t *testing.T) {
 		path string
 
 		wantOldDate bool
-		wantTrailer string
+		wantTrailer string // only the HTTP/1.1 upstream sends one
 	}{
 		{name: "HTTP1 with a date", url: http1.url, path: "/dated", wantOldDate: true, wantTrailer: "1"},
 		{name: "HTTP1 without a date", url: http1.url, path: "/undated", wantTrailer: "1"},

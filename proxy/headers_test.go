@@ -46,7 +46,7 @@ func TestHopByHopHeadersOfARequestAreDropped(t *testing.T) {
 	f("Keep-Alive", "Keep-Alive: timeout=5")
 	f("Proxy-Connection", "Proxy-Connection: keep-alive")
 	f("Proxy-Authorization", "Proxy-Authorization: Basic eA==")
-	f("TE", "TE: gzip, trailers")
+	f("TE", "TE: gzip, trailers") // only a plain "TE: trailers" is passed on
 	f("Upgrade", "Upgrade: h2c")
 	f("HTTP2-Settings", "HTTP2-Settings: x")
 	f("Expect", "Expect: 100-continue")
@@ -109,6 +109,7 @@ func TestClientCannotForgeIdentityHeaders(t *testing.T) {
 func TestInvalidHeaderNamesAreDropped(t *testing.T) {
 	t.Parallel()
 	exchange := newExchange(t, get("/", "X-Kept: yes"))
+	// A name may contain neither a space nor an @. These are set directly, exactly as they are written.
 	exchange.Request.Header.DisableNormalizing()
 	exchange.Request.Header.Set("X Forwarded For", "mallory")
 	exchange.Request.Header.Set("x@y", "mallory")
@@ -165,7 +166,7 @@ func TestUserinfoDoesNotBecomeAuthorization(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			exchange := newExchange(t, raw)
 			_ = exchange.Request.URI().Username() // parses the URL, as any code does that reads the path
-			exchange.Path = "/p"
+			exchange.Path = "/p"                  // as the router would; newExchange takes the whole target
 
 			got := forwardAndCapture(t, exchange)
 
@@ -234,10 +235,12 @@ func TestHopByHopHeadersOfAResponseAreDropped(t *testing.T) {
 		})
 	}
 
+	// X-Hop is hop-by-hop because Connection lists it.
 	f("HTTP/1.1 200 OK\r\nConnection: X-Hop, keep-alive\r\nKeep-Alive: 5\r\nX-Hop: 1\r\n" +
 		"X-Kept: yes\r\nContent-Length: 2\r\n\r\nok")
 	f("HTTP/1.1 200 OK\r\nConnection: close\r\nX-Kept: yes\r\nContent-Length: 2\r\n\r\nok")
 	f("HTTP/1.1 200 OK\r\nConnection: close, X-Hop\r\nX-Hop: 1\r\nX-Kept: yes\r\nContent-Length: 2\r\n\r\nok")
+	// The version is per hop too, and the client gets the final response instead of the 103.
 	f("HTTP/1.0 200 OK\r\nX-Kept: yes\r\nUpgrade: h2c\r\nProxy-Authenticate: x\r\nContent-Length: 2\r\n\r\nok")
 	f("HTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\nHTTP/1.1 200 OK\r\nX-Kept: yes\r\nContent-Length: 2\r\n\r\nok")
 }
@@ -306,7 +309,7 @@ func TestResponsesWithoutBodyKeepTheirContentLength(t *testing.T) {
 			upstream := startUpstream(t, always(test.response))
 			route := newTestRoute(t, upstream.url)
 
-			for range 2 {
+			for range 2 { // the second request shows whether the connection is reused
 				exchange := newExchange(t, request(test.method, "/"))
 				forward(t, route, exchange)
 
@@ -461,7 +464,7 @@ func TestCookiesAreForwardedUnchanged(t *testing.T) {
 	f(`Cookie: s="1"`, `s="1"`)
 	f(`Cookie: =v`, `=v`)
 	f("Cookie: a=1\r\ncookie: b=2", `a=1; b=2`) // several lines become one
-	f(`X-Other: 1`, ``)
+	f(`X-Other: 1`, ``)                         // no Cookie is invented
 }
 
 // Some servers treat _ like -. They must not find a second Content-Length or Transfer-Encoding.

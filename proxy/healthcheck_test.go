@@ -66,6 +66,7 @@ func TestHealthChecksRemoveAndRestoreBackends(t *testing.T) {
 		passTime(2 * time.Second)
 		checkServedBy(t, route, backendA, backendB)
 
+		// A timeout is a failure, a 204 is a good check, and a refused connection is a failure.
 		network.setStatus(backendA, neverResponds)
 		passTime(3 * time.Second) // two checks, and their timeouts
 		checkServedBy(t, route, backendB)
@@ -140,10 +141,11 @@ func TestHealthCheckLooksLikeARequest(t *testing.T) {
 		config.HealthCheck.Host = "own"
 		reloadAndCheckHeaders("Host: own")
 
-		// A check has no user, so X-User is left out.
+		// The route's header rules apply. A check has no user, so X-User is left out.
 		config.RequestHeaders.Set = map[string]secret.String{"X-Key": "route", "X-List": "a", "X-User": "is {user}"}
 		reloadAndCheckHeaders("Host: own", "X-Key: route", "X-List: a")
 
+		// The rules of the entry in upstreams apply after those of the route.
 		config.Upstreams[0].RequestHeaders.Set = map[string]secret.String{"X-Key": "entry"}
 		config.Upstreams[0].RequestHeaders.Add = map[string]secret.String{"X-List": "b"}
 		reloadAndCheckHeaders("Host: own", "X-Key: entry", "X-List: a, b")
@@ -173,6 +175,7 @@ func TestUnhealthyBackendsAreUsedIfAllAre(t *testing.T) {
 			t.Errorf("got %v panic picks, want one for each of the 4 requests", got)
 		}
 
+		// Once one is healthy again, the other one is avoided.
 		network.setStatus(backendB, 200)
 		passTime(3 * time.Second)
 		checkServedBy(t, route, backendB)

@@ -104,6 +104,7 @@ func TestHTTP2ConnectionThatAcceptsNoRequestsIsClosed(t *testing.T) {
 	route := newTestRoute(t, "h2c://"+listener.Addr().String())
 	done := forwardInBackground(t.Context(), route, newExchange(t, get("/")))
 
+	// The server announces that it allows no streams at all.
 	conn := testutil.Must(listener.Accept())
 	defer conn.Close()
 	_ = http2.NewFramer(conn, conn).WriteSettings(http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: 0})

@@ -64,6 +64,7 @@ func TestUnreadBodiesDoNotBlockOthers(t *testing.T) {
 
 	// Further requests get a response, even the attacker's.
 	for _, client := range []string{userIP, attackerIPv4} {
+		// No body, a small one, the largest buffered one, and a streamed one.
 		for _, size := range []int{0, 100, maxBufferedRequest, 100 << 10} {
 			forward(t, route, withBody(newExchangeFrom(t, client, request("POST", "/")), size))
 		}
@@ -102,7 +103,7 @@ func TestResetsDoNotDelayOthers(t *testing.T) {
 		}
 	}
 
-	if err := getFrom(t, route, userIP, "/"); err != nil {
+	if err := getFrom(t, route, userIP, "/"); err != nil { // it would time out behind those handlers
 		t.Errorf("the user got %v, want a response", err)
 	}
 }

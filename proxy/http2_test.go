@@ -57,6 +57,7 @@ func TestHTTP2UpstreamGetsRequestsOfAnySizeOnOneConnection(t *testing.T) {
 				exchange := newExchange(t, request("POST", path+"?a=b", fmt.Sprint("Content-Length: ", size))+body)
 				forward(t, route, exchange)
 
+				// shop.example is the host that the client has used, in X-Forwarded-Host.
 				want := fmt.Sprintf("POST /base%s?a=b HTTP/2.0 [shop.example] %d", path, size)
 				if got := string(exchange.Response.Header.Peek("X-Got")); got != want {
 					t.Errorf("the upstream got %q, want %q", got, want)
@@ -177,7 +178,7 @@ func TestHTTP2FailuresAreRetried(t *testing.T) {
 	// As with a 503, the client gets the last response, which is no error of Forward.
 	grpcUnavailable := func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/grpc")
-		w.Header().Set("Grpc-Status", "14")
+		w.Header().Set("Grpc-Status", "14") // UNAVAILABLE
 	}
 	f("the gRPC status UNAVAILABLE", grpcUnavailable, nil)
 }
@@ -261,6 +262,7 @@ func TestIncompleteHTTP2RequestIsNoFailure(t *testing.T) {
 	route := newRoute(proxy, url, opensAtOneFailure)
 	mustGet(t, route, "/") // opens the connection
 
+	// This route has the same backend and breaker. Only it gets the short timeout, which the GETs might miss.
 	impatientRoute := newRoute(proxy, url, opensAtOneFailure, withTimeoutMS(100))
 	unfinished := newExchange(t, request("POST", "/"))
 	unfinished.Request.SetBodyStream(stoppableBody{make(chan struct{})}, unknownLength)
@@ -282,6 +284,7 @@ func TestH2UpstreamThatOffersOnlyHTTP1CausesAClearError(t *testing.T) {
 
 	_, err := tryGet(t, newRoute(proxy, "h2://"+server.Listener.Addr().String()), "/")
 
+	// That is the TLS alert of a server that shares no protocol with its client. This one has not enabled HTTP/2.
 	if err == nil || !strings.Contains(err.Error(), "no application protocol") {
 		t.Errorf("got %v, want an error about the protocol", err)
 	}
@@ -438,7 +441,7 @@ func TestGRPCWebIsTranslatedToGRPCAndBack(t *testing.T) {
 // gRPC reports failures with the HTTP status 200. Retries and breakers need the status that HTTP would have used.
 func TestGRPCStatusHasAnHTTPEquivalent(t *testing.T) {
 	t.Parallel()
-	const none = 0
+	const none = 0 // there is no gRPC status to translate
 	tests := []struct {
 		name        string
 		contentType string

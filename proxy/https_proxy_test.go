@@ -94,7 +94,7 @@ func TestRequestsAndHealthChecksGoThroughTheHTTPSProxy(t *testing.T) {
 			forwardProxy := startForwardProxy(t, upstream.Listener.Addr().String())
 			proxy := newTestProxy(t, pool.Options{
 				TLS:   &tls.Config{RootCAs: roots},
-				Proxy: &httpproxy.Config{HTTPSProxy: "me:p%40ss@" + forwardProxy},
+				Proxy: &httpproxy.Config{HTTPSProxy: "me:p%40ss@" + forwardProxy}, // %40 is the @ of p@ss
 				Resolve: func(_ context.Context, host string) ([]netip.Addr, error) {
 					t.Errorf("%s was looked up", host)
 					return nil, net.ErrClosed
@@ -150,7 +150,7 @@ func TestWhichUpstreamsUseHTTPSProxy(t *testing.T) {
 			wantName:    "https://10.0.0.1:443",
 		},
 		{
-			name:        "a loopback address",
+			name:        "a loopback address", // always excluded, as in net/http
 			environment: environment,
 			route:       configFor("https://127.0.0.1", useHTTPSProxy),
 			wantName:    "https://127.0.0.1:443",
@@ -194,6 +194,7 @@ func TestErrorsOfHTTPSProxyNameTheCauseButNotThePassword(t *testing.T) {
 			response:   "HTTP/1.1 200",
 			wantErr:    "CONNECT failed: context deadline exceeded",
 		},
+		// These values are rejected as URLs, so no proxy responds.
 		{name: "another scheme", httpsProxy: "socks5://me:4711@proxy", wantErr: "HTTPS_PROXY must be http://"},
 		{name: "an unescaped percent", httpsProxy: "http://me:4711%@proxy", wantErr: "HTTPS_PROXY must be http://"},
 		{name: "an unescaped slash", httpsProxy: "http://me:4711/@proxy", wantErr: "HTTPS_PROXY must be http://"},

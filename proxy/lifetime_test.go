@@ -189,7 +189,7 @@ func sheddingPod(shed *atomic.Int32) http.HandlerFunc {
 func TestBrokenPodIsLeft(t *testing.T) {
 	t.Parallel()
 	withService(t, func(s *service) {
-		broken := s.switchToNewPod(healthyPod)
+		broken := s.switchToNewPod(healthyPod) // it works for the first 5 s
 		s.sendRequests(50, 100*time.Millisecond)
 
 		// The pod fails for 5 s, until the service replaces it.
@@ -213,10 +213,10 @@ func TestOverloadedPodGetsFewHandshakes(t *testing.T) {
 		retries       int
 		maxHandshakes int
 	}{
-		// The test takes one second, which is how long a connection lives after a failure.
+		// The test takes one second, which is how long a connection lives after a failure. So one may be replaced.
 		{name: "without retries", maxHandshakes: 2},
 		// A failed retry does end its connection. The retry budget allows about 30 retries (10, and a fifth of the 100
-		// requests), and half of them are shed.
+		// requests), and half of them are shed. That makes about 15, and the rest is slack.
 		{name: "with retries", retries: 3, maxHandshakes: 20},
 	}
 	for _, test := range tests {
@@ -228,7 +228,7 @@ func TestOverloadedPodGetsFewHandshakes(t *testing.T) {
 
 				s.sendRequests(100, 10*time.Millisecond)
 
-				if got := shed.Load(); got < 40 {
+				if got := shed.Load(); got < 40 { // 50 of 100 at random, less some slack
 					s.Errorf("%d requests were shed, want about half of them", got)
 				}
 				if got := s.handshakes(); got > test.maxHandshakes {
@@ -263,9 +263,9 @@ func TestPodThatFailsAfterTheResponseHeaderIsLeft(t *testing.T) {
 			runService(t, scheme, func(s *service) {
 				s.configure(withBodyIdleTimeout(500 * time.Millisecond))
 				s.switchToNewPod(func(w http.ResponseWriter, r *http.Request) {
-					w.Header().Set("Content-Type", "application/grpc")
+					w.Header().Set("Content-Type", "application/grpc") // so that a gRPC status counts
 					_ = http.NewResponseController(w).Flush()
-					time.Sleep(time.Millisecond)
+					time.Sleep(time.Millisecond) // so that the gateway has the header first
 					fail(w, r)
 				})
 				if s.isServed(s.Context(), 0) {
@@ -332,7 +332,7 @@ func TestHangingPodIsLeft(t *testing.T) {
 			timeoutMS:      120_000,
 			deadline:       never,
 			disconnectAt:   2 * time.Second,
-			wantServedFrom: 3 * time.Second,
+			wantServedFrom: 3 * time.Second, // the first client gives up after 2 s, and this is the next one
 		},
 		{
 			name:           "clients wait, so only the age of the connection helps",
@@ -352,7 +352,7 @@ func TestHangingPodIsLeft(t *testing.T) {
 				old.setHandler(hangingPod)
 				s.switchToNewPod(healthyPod)
 
-				// Each second, another client sends a request.
+				// Each second, another client sends a request. 100 s are well beyond the minute of MaxConnAge.
 				var clients sync.WaitGroup
 				for client := range 100 {
 					at := time.Duration(client) * time.Second
@@ -476,7 +476,7 @@ func TestConnectionsDoNotEndTogether(t *testing.T) {
 		for _, at := range s.dialedAt[conns:] {
 			reconnects[at.Unix()]++
 		}
-		if len(reconnects) < 10 {
+		if len(reconnects) < 10 { // of about 15; the rest is slack for chance
 			s.Errorf("got the reconnects %v, want them in at least ten different seconds", reconnects)
 		}
 	})
@@ -518,6 +518,7 @@ func TestConnectionIsReusedOnlyWithinItsIdleTimeout(t *testing.T) {
 		s.configure(withConnIdleTimeout(30_000))
 		checkReuse(20*time.Second, reused)
 
+		// With 0, no connection is kept at all.
 		s.configure(withConnIdleTimeout(0))
 		checkReuse(0, notReused)
 		synctest.Wait()
@@ -554,7 +555,7 @@ func TestIdleTimeoutOfZeroSendsConnectionClose(t *testing.T) {
 	failover := proxy.Forwarder("failover", configFor("",
 		withUpstreams(WeightedURL{URL: closing.url}, WeightedURL{URL: pooling.url, Backup: true}),
 		withRetries(1),
-		func(c *UpstreamConfig) { c.Connections = nil },
+		func(c *UpstreamConfig) { c.Connections = nil }, // omits the section
 	))
 	activate(proxy, direct, failover)
 
@@ -576,6 +577,7 @@ func TestIdleTimeoutOfZeroSendsConnectionClose(t *testing.T) {
 	if got := closing.lastRequest(t); !strings.Contains(got, "Connection: Upgrade") || strings.Contains(got, "close") {
 		t.Errorf("a WebSocket has sent %q, want only Connection: Upgrade", got)
 	}
+	// The gateway has still pooled none: one connection for the first try, and one for each WebSocket.
 	if got := closing.connections(); got != 3 {
 		t.Errorf("three requests have used %d connections, want one each", got)
 	}

@@ -41,6 +41,7 @@ func TestConnectionBecomesFreeDuringSelection(t *testing.T) {
 	route := addRoute(proxy, configForAll(urls, withConnections(pool.ConnectionsConfig{Max: 1})))
 	activate(proxy, route)
 
+	// The test takes backendA's only connection, and opens the breaker of backendB.
 	const noWait = 0
 	var client netip.Addr
 	connsOfA := route.balancer.Backends()[0].Conns

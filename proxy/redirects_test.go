@@ -46,6 +46,7 @@ func TestRedirectsToTheUpstreamBecomePublicPaths(t *testing.T) {
 		location    string // that the upstream sends
 		want        string
 	}{
+		// Only the scheme and host at the beginning are removed, in any case, and an empty path becomes /.
 		{path: "/a", location: "http://10.0.0.5:8080/b?c=http://10.0.0.5:8080#d", want: "/b?c=http://10.0.0.5:8080#d"},
 		{path: "/a", location: "HTTP://10.0.0.5:8080", want: "/"},
 		{path: "/a", location: "http://10.0.0.5:8080?q", want: "/?q"},
@@ -58,9 +59,10 @@ func TestRedirectsToTheUpstreamBecomePublicPaths(t *testing.T) {
 		// A prefix that was stripped from the request is added again.
 		{stripPrefix: "/shop", path: "/shop/a", location: "http://10.0.0.5:8080/login", want: "/shop/login"},
 		{stripPrefix: "/shop", path: "/shop", location: "http://10.0.0.5:8080/", want: "/shop/"},
+		// Nothing was stripped from this one.
 		{stripPrefix: "/shop", path: "/other", location: "http://10.0.0.5:8080/login", want: "/login"},
 
-		// Applications that know their prefix have already added it.
+		// Applications that know their prefix have already added it. Only a whole segment counts as the prefix.
 		{stripPrefix: "/shop", path: "/shop/a", location: "http://10.0.0.5:8080/shop/login", want: "/shop/login"},
 		{stripPrefix: "/shop", path: "/shop/a", location: "http://10.0.0.5:8080/shopping", want: "/shop/shopping"},
 
@@ -89,9 +91,10 @@ func TestRedirectsToTheUpstreamBecomePublicPaths(t *testing.T) {
 		// A redirect that only adds or removes the last slash of the request does get the prefix.
 		{stripPrefix: "/shop", path: "/shop/a", location: "/a/?q=1", want: "/shop/a/?q=1"},
 		{stripPrefix: "/shop", path: "/shop/a/", location: "/a", want: "/shop/a"},
+		// The upstream has got /shop, so its /shop/ is such a redirect, and does not contain the prefix yet.
 		{stripPrefix: "/shop", path: "/shop/shop", location: "http://10.0.0.5:8080/shop/", want: "/shop/shop/"},
 
-		// Without a prefix, such a path can also be public, so it stays.
+		// The upstream has got /v1/a, and adds a slash. Without a prefix, /v1/a/ can also be public, so it stays.
 		{basePath: "/v1", path: "/a", location: "/v1/a/", want: "/v1/a/"},
 	}
 	for _, test := range tests {
@@ -114,11 +117,11 @@ func TestRedirectsToOtherHostsStayAsTheyAre(t *testing.T) {
 		"http://10.0.0.5:80800/login",
 		"https://login.example/?back=http://10.0.0.5:8080/",
 		"https://login.example",
-		"http://10.0.0.5/",
-		"http://10.0.0.5:8080@login.example/",
+		"http://10.0.0.5/",                    // port 80
+		"http://10.0.0.5:8080@login.example/", // a user and a password
 		"app://10.0.0.5:8080/login",
 		"//login.example/a",
-		"///10.0.0.5:8080/login",
+		"///10.0.0.5:8080/login", // the host is empty
 	} {
 		t.Run(testutil.CaseName(location), func(t *testing.T) {
 			for _, name := range []string{"Location", "Content-Location"} {
@@ -201,11 +204,12 @@ func TestRedirectsWithPreserveHost(t *testing.T) {
 		location     string
 		want         string
 	}{
-		// This only adds a slash to the request, so it gets the prefix too.
+		// The client requests /shop/a, so the upstream gets /a. This only adds a slash, so it gets the prefix too.
 		{clientScheme: "https", location: "http://shop.example/a/", want: "/shop/a/"},
+		// On the public host, /login can be another application, so it gets no prefix.
 		{clientScheme: "https", location: "http://shop.example:80/login", want: "/login"},
 		{clientScheme: "http", location: "http://shop.example/login", want: "/login"},
-		// The upstream requires https.
+		// The upstream requires https. As a path, this would send the client back to http.
 		{clientScheme: "http", location: "https://shop.example/a", want: "https://shop.example/a"},
 	}
 	for _, test := range tests {
@@ -246,9 +250,12 @@ func TestRedirectsOfRewrittenPaths(t *testing.T) {
 		redirect   string // the path in the upstream's absolute URL
 		want       string
 	}{
+		// /v2/people stands for /users.
 		{publicPath: "/users/7/orders", rewritten: "/v2/people/7/orders", redirect: "/v2/people/8", want: "/users/8"},
+		// The paths have no common end, so /me stands for /users/7. /login is not below /me.
 		{publicPath: "/users/7", rewritten: "/me", redirect: "/me/photo", want: "/users/7/photo"},
 		{publicPath: "/users/7", rewritten: "/me", redirect: "/login", want: "/login"},
+		// The rewrite has only removed /a.
 		{publicPath: "/a/b", rewritten: "/b", redirect: "/c", want: "/a/c"},
 		// Without the dot, browsers would go to evil.example.
 		{publicPath: "//evil.example/b", rewritten: "/b", redirect: "/b/", want: "/.//evil.example/b/"},
@@ -354,6 +361,7 @@ func TestPathAddsNoAttributesToCookies(t *testing.T) {
 func TestCookieKeepsADomainThatCoversThePublicHost(t *testing.T) {
 	t.Parallel()
 	const cookie = "a=b; Domain=10.0.0.5"
+	// The same host with a port, and a subdomain. The address of the upstream plays the role of a domain.
 	for _, publicHost := range []string{"10.0.0.5:8443", "shop.10.0.0.5"} {
 		t.Run(publicHost, func(t *testing.T) {
 			exchange := newHTTPSExchange(t, "/")
@@ -404,6 +412,7 @@ func TestForwardedPrefixNamesWhatWasStripped(t *testing.T) {
 	}{
 		{name: "nothing is stripped", path: "/a", want: ""},
 		{name: "by the route", stripPrefix: "/api", path: "/api/a", want: "/api"},
+		// The prefix is sent without its last slash, and the base path of the upstream is no part of it.
 		{name: "no slash and no base path", stripPrefix: "/api/", basePath: "/v1", path: "/api", want: "/api"},
 		{name: "by another proxy", trustedPrefix: "/eu/de", path: "/a", want: "/eu/de"},
 		{name: "by both", stripPrefix: "/api", trustedPrefix: "/eu/de", path: "/api/a", want: "/eu/de/api"},

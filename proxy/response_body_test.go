@@ -43,7 +43,7 @@ func TestReadToEndIsLimited(t *testing.T) {
 
 		metered := 0
 		exchange := newExchange(t, get("/"))
-		exchange.OnBody = func(part []byte) { metered += len(part) }
+		exchange.OnBody = func(part []byte) { metered += len(part) } // as a rate limit with a cost does
 		forward(t, route, exchange)
 
 		// The client leaves without reading anything.
@@ -175,7 +175,8 @@ func TestClosingAnHTTP2ResponseTwiceReleasesOnePermit(t *testing.T) {
 	}
 }
 
-// bufferingClient is a client connection as fasthttp passes it for a body of known length. Write only buffers.
+// bufferingClient is a client connection as fasthttp passes it for a body of known length. ReadFrom sends at once.
+// Write only buffers, and the server would flush that after the stream has ended.
 type bufferingClient struct{ sent, buffered bytes.Buffer }
 
 func (c *bufferingClient) Write(p []byte) (int, error)         { return c.buffered.Write(p) }
@@ -185,7 +186,7 @@ func (c *bufferingClient) ReadFrom(r io.Reader) (int64, error) { return c.sent.R
 // byte is held back, or the client could send its next request while it still counts. All other bytes go out at once.
 func TestOnlyLastByteWaitsForEndOfHTTP2Stream(t *testing.T) {
 	t.Parallel()
-	const size = 2 * transport.MaxBufferedBody
+	const size = 2 * transport.MaxBufferedBody // so that the response is streamed
 	url, _ := startH2CUpstream(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", strconv.Itoa(size))
 		_, _ = w.Write(make([]byte, size))

@@ -89,6 +89,7 @@ func TestOldAddressServesOnlyItsOwnService(t *testing.T) {
 					isUnresolved := func(s pool.BackendStatus) bool { return s.Health == pool.Unresolved }
 					return slices.ContainsFunc(proxy.Statuses(), isUnresolved)
 				}
+				// Each period of 30 s below has at least one whole lookup, even one that hangs for 20 s.
 				checkServedFor(t, route, 3*time.Second, containerAddr)
 
 				// While DNS is down, the old address stays in use, even across a restart of its container.
@@ -117,6 +118,7 @@ func TestOldAddressServesOnlyItsOwnService(t *testing.T) {
 				if !hasUnresolvedName() {
 					t.Error("the status does not show that web is gone")
 				}
+				// For a whole minute, no request goes to the old address. A route with a backup uses that instead.
 				for range 60 {
 					if got, err := tryGet(t, route, "/"); got.Upstream != "" || !errors.Is(err, ErrNoBackend) {
 						t.Fatalf("got %q and %v, want no backend", got.Upstream, err)

@@ -120,6 +120,7 @@ func TestBytesOnIdleConnectionAreNotTheNextResponse(t *testing.T) {
 				second := newExchange(t, get("/second"))
 				result := forward(t, route, second)
 
+				// The surplus has no body, so "ok" is the real response. Replacing the connection must cost no try.
 				if string(second.Response.Body()) != "ok" || result.Tries != 1 {
 					t.Errorf("got %q in %d tries, want the body ok in one", second.Response, result.Tries)
 				}

@@ -21,7 +21,8 @@ type tracer struct {
 	spans []*span
 }
 
-// span records what the gateway does with it.
+// span records what the gateway does with it. As a parent, it makes the gateway trace a request, because it is
+// recording.
 type span struct {
 	noop.Span
 	name  string
@@ -63,7 +64,7 @@ func TestEachAttemptHasASpan(t *testing.T) {
 	upstream := startUpstream(t, inOrder(hangUp, statusResponse(503), okResponse))
 	route := newTestRoute(t, upstream.url, withRetries(2))
 	recorder := &tracer{}
-	exchange := newExchange(t, get("/", "Traceparent: 00-old"))
+	exchange := newExchange(t, get("/", "Traceparent: 00-old")) // which must be replaced
 	exchange.Tracer = recorder
 	withParent := trace.ContextWithSpan(t.Context(), &span{})
 
@@ -71,6 +72,7 @@ func TestEachAttemptHasASpan(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// A hang-up counts as "reset". The status of a span that has succeeded stays Unset.
 	want := []string{
 		"GET Error http.request.method=GET error.type=reset",
 		"GET Error http.request.method=GET http.request.resend_count=1 http.response.status_code=503 error.type=503",

@@ -162,6 +162,7 @@ func TestUnknownClientsAreNotOneClient(t *testing.T) {
 // If each of thousands of clients got a trial, an open breaker would give the backend no relief.
 func TestOpenBreakerGivesABoundedNumberOfClientsATrial(t *testing.T) {
 	withSoleBackend(t, func(s *soleBackend) {
+		// Five failures open the breaker. The next three clients get their trial at once.
 		forwarded := s.sendBroken(users(3000))
 
 		want := 8 + 1 // once 8 clients have failed (crowdSize), there is one trial a second, and no time passes here
@@ -174,10 +175,10 @@ func TestOpenBreakerGivesABoundedNumberOfClientsATrial(t *testing.T) {
 // While at least 8 clients have recently failed, there is only one trial a second.
 func TestPacingOfTrialsEndsWhenTheCrowdHasLeft(t *testing.T) {
 	withSoleBackend(t, func(s *soleBackend) {
-		s.sendBroken(strangers(200))
+		s.sendBroken(strangers(200)) // opens the breaker, and starts the pacing
 		time.Sleep(10 * time.Second) // their failures expire after failureTTL, which is 10 s
 
-		// With pacing, these three would use up the trial of this second.
+		// Three clients are no crowd. But if the pacing still applied, they would use up the trial of this second.
 		s.sendBroken(strangers(3))
 
 		if got := s.send(users(1)[0], "/"); got != 200 {
@@ -205,6 +206,7 @@ func TestConcurrentTrialsAreLimitedPerClientAndInTotal(t *testing.T) {
 			withSoleBackend(t, func(s *soleBackend) {
 				s.sendBroken(slices.Repeat(strangers(1), 10)) // opens the breaker
 
+				// Each takes a second, so all ask for a trial before the first success closes the breaker.
 				served := s.sendSlow(slices.Repeat(users(test.clients), test.requestsEach))
 
 				if served != test.wantServed {
@@ -227,7 +229,7 @@ func TestSlowStartOfASilentBackendRefusesNobody(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		breaker.SetHealthy(true)
 
-		if served := s.sendSlow(users(100)); served != 100 {
+		if served := s.sendSlow(users(100)); served != 100 { // at once, and more than 64
 			t.Errorf("%d of 100 requests were served, want all", served)
 		}
 	})
@@ -322,6 +324,7 @@ func TestOnlyBackendIsUsedAtOnceAfterARestart(t *testing.T) {
 			_, _ = tryGet(t, route, "/")
 		}
 
+		// Refused connections have left no requests, so these are the second hundred: the probe, and 99 in slow start.
 		if got := len(network.received(backendA)); got != 100 {
 			t.Errorf("the backend got %d of 100 requests, want all", got)
 		}

@@ -121,6 +121,7 @@ func TestOneNodeRenewsTheCertificateForAll(t *testing.T) {
 		nodes := startNodes(t, newMemory(), authority)
 		time.Sleep(time.Minute) // enough for an order, and for all nodes to load its result
 
+		// Each round ends a minute after a renewal, which is again enough for all nodes to have the next number.
 		for _, serial := range []int64{1, 2, 3} {
 			expectSerial(t, nodes, serial)
 
@@ -143,11 +144,12 @@ func TestNodesKeepTheirCertificateWhileTheAuthorityIsDown(t *testing.T) {
 		authority := &issuer{}
 		nodes := startNodes(t, newMemory(), authority)
 
-		// The outage begins just before the renewal is due, and lasts for three hours. In that time, six or seven
+		// The outage begins just before the renewal is due, and lasts for three hours. A round of two orders begins
+		// every half hour: six of them, and a seventh if it falls into the extra minute.
 		// rounds of two orders begin.
 		time.Sleep(lifetime * 2 / 3)
 		authority.setDown(true)
-		time.Sleep(3*time.Hour + time.Minute)
+		time.Sleep(3*time.Hour + time.Minute) // the certificate expires meanwhile, but stays in use
 		expectSerial(t, nodes, 1)
 
 		failedOrders := authority.setDown(false)
@@ -172,7 +174,8 @@ func TestStoreIsRestored(t *testing.T) {
 		nodes := startNodes(t, store, authority)
 
 		flush := func() { clear(store.values) }
-		overwrite := func() { store.err = sealed.ErrUnreadable }
+		overwrite := func() { store.err = sealed.ErrUnreadable } // Get reports that until the next Put
+		// Each minute is enough for one step: all nodes get the certificate, they restore it, and new nodes load it.
 		for _, damage := range []func(){flush, overwrite} {
 			time.Sleep(time.Minute)
 			store.mu.Lock()

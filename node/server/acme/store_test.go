@@ -50,14 +50,15 @@ func (m *memory) Unlock(_ context.Context, name string) error {
 	return nil
 }
 
-// A release that renames these orders all certificates again, and cannot answer the challenges of older nodes.
+// Each name in the store ends in the URL of the authority. A release that changes these names orders all certificates
+// again, and cannot answer the challenges of older nodes.
 func TestNamesInTheStore(t *testing.T) {
 	t.Parallel()
 	shared := newMemory()
 	certificates := &store{values: shared, locks: shared, authority: "https://ca.example/directory"}
 
 	certificates.lock(t.Context(), "a.example", time.Minute)
-	for _, name := range []string{"a.example", tokenName("a.example")} {
+	for _, name := range []string{"a.example", tokenName("a.example")} { // a certificate, and a challenge
 		if err := certificates.put(t.Context(), name, []byte("value")); err != nil {
 			t.Fatal(err)
 		}
