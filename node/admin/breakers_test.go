@@ -53,12 +53,12 @@ func TestOverrideOfABreakerIsPassedOnToTheNode(t *testing.T) {
 	t.Parallel()
 	port, passedOn := startWithBreakers(t)
 
-	// Without Redis, a change is accepted but not durable.
+	// Without Redis, a change is accepted but not durable. The state auto ends an override, so it needs no for_s.
 	port.postOverride(`{"backend": "a:80", "state": "open", "for_s": 60}`, 202, `"durable": false`, `"state": "open"`,
 		`"for_s": 60`)
 	port.postOverride(`{"backend": "a:80", "state": "auto"}`, 202, `"durable": false`, `"state": "auto"`)
 
-	// The node's errors get a status of their own.
+	// The fake node rejects the backends "unknown" and "full". Each of its errors gets a status of its own.
 	port.postOverride(`{"backend": "unknown", "state": "open", "for_s": 1}`, 404, "no backend")
 	port.postOverride(`{"backend": "full", "state": "open", "for_s": 1}`, 409, "too many")
 
@@ -87,7 +87,7 @@ func TestInvalidOverrideOfABreakerGetsOneError(t *testing.T) {
 	f(``, "must be one JSON object")
 	f(`[]`, "must be one JSON object")
 	f(`{} {}`, "must be one JSON object")
-	f(`{}`, `open, closed, auto, got \"\"`)
+	f(`{}`, `open, closed, auto, got \"\"`) // the state is missing
 	f(`{"backend": 7, "state": "open", "for_s": 1}`, `"field":"backend"`)
 	f(`{"backend": "a:80", "state": "shut", "for_s": 1}`, `open, closed, auto, got \"shut\"`)
 	f(`{"backend": "a:80", "state": "open"}`, "between 1 and 86400, got 0")

@@ -71,12 +71,13 @@ func TestStateIsRenderedOnceForAllEventStreams(t *testing.T) {
 
 	port, rendered := startCounting(t)
 	port.server.Publish()
-	port.send("HEAD /events", "")
+	port.send("HEAD /events", "") // gets no body, so it is no client
 	if rendered.Load() != 0 {
 		t.Error("a state is rendered without clients")
 	}
 
 	// Each state has the number of its rendering. If each stream rendered its own, the two would get different numbers.
+	// A stream begins with the current state, and each Publish sends the next. Four rounds are arbitrary.
 	first := port.listen()
 	second := port.listen()
 	for want := 1; want < 5; want++ {
@@ -96,7 +97,7 @@ func TestNumberOfEventStreamsIsLimited(t *testing.T) {
 		all := make([]*openPage, maxSubscribers) // the 32 that one user may open
 		for i := range all {
 			all[i] = port.listen()
-			if n, ok := all[i].next(); !ok || n != 1 {
+			if n, ok := all[i].next(); !ok || n != 1 { // all get the first rendering
 				t.Fatalf("page %d gets %d", i, n)
 			}
 		}
@@ -133,7 +134,7 @@ func TestStreamLastsWhileItIsRead(t *testing.T) {
 			time.Sleep(time.Second)
 			port.server.Publish()
 		}
-		time.Sleep(time.Millisecond)
+		time.Sleep(time.Millisecond) // lets the port handle the last Publish before the client reads again
 		if _, err := page.conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 			t.Errorf("a client that has not read for 6 s gets %v, want EOF", err)
 		}
@@ -152,6 +153,7 @@ func TestUnreadStreamsShareTheState(t *testing.T) {
 		for range maxSubscribers {
 			port.listen()
 		}
+		// No stream is read while the state changes a few times.
 		for range 4 {
 			synctest.Wait()
 			port.server.Publish()
@@ -170,7 +172,7 @@ func TestCloseEndsStreamsWithoutReset(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		port := start(t, noToken)
 		page := port.listen()
-		page.next()
+		page.next() // the state with which every stream begins
 
 		closed := make(chan error, 1)
 		go func() { closed <- port.server.Close(t.Context()) }()
@@ -193,6 +195,7 @@ func TestStreamEndsWithItsSession(t *testing.T) {
 		t.Fatal("no state in an open session")
 	}
 
+	// The session expires. The stream checks it before the next event.
 	port.clock.Advance(sessionTTL)
 	port.server.Publish()
 	if _, ok := page.next(); ok {

@@ -42,10 +42,12 @@ func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
 		}
 		expect("for one user", 4)
 
+		// A ninth request gives up while it waits. Nothing may ever be rendered for it, so the counts below omit it.
 		impatient := request("viewer")
 		synctest.Wait()
 		_ = impatient.Close() // gets no response
 
+		// Another user does not wait behind the viewer.
 		request("admin")
 		expect("with another user", 4+1)
 
@@ -54,6 +56,7 @@ func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
 		expect("after the timeout", 8+1)
 
 		time.Sleep(time.Minute)
+		// The second four have timed out too. Their permits are free, but the ninth request still gets none.
 		expect("at the end", 8+1)
 	})
 }
@@ -119,9 +122,10 @@ func TestEveryErrorHasTheSameForm(t *testing.T) {
 		expect(http.StatusNotFound, "GET "+path, bearer("admin"))
 	}
 	expect(http.StatusBadRequest, "GET /debug/pprof/trace?seconds=61", bearer("admin")) // at most 60
-	expect(http.StatusBadGateway, "GET /metrics", bearer("admin"))
-	expect(http.StatusForbidden, "POST /login") // without an origin
+	expect(http.StatusBadGateway, "GET /metrics", bearer("admin"))                      // from the handler above
+	expect(http.StatusForbidden, "POST /login")                                         // without an origin
 
+	// A port without a token refuses every change.
 	readOnly := start(t, noToken)
 	checkProblem(t, "POST /keys", readOnly.send("POST /keys", "{}"), http.StatusForbidden)
 }

@@ -33,7 +33,8 @@ func TestNullRemovesAllClaims(t *testing.T) {
 	expectClaims("PATCH /keys/shop", `{"claims": null}`, 0)
 }
 
-// The node waits for a silent member until after the new expiry, which must not make the patch invalid.
+// Before a patch, the node asks the members for their latest keys. It waits for a silent member until after the new
+// expiry, which must not make the patch invalid.
 func TestExpiryMayPassDuringAPatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -89,7 +90,8 @@ func TestDeletionAsksTheMembersForAnUnknownKey(t *testing.T) {
 					})
 				}
 
-				// Member b has no admin port, only the shared lists.
+				// Member b has no admin port, only the shared lists. Node a asks it for those of the audit and the
+				// revocations too.
 				if _, err := apikeys.New(groups["b"], nil).Add(apikeys.Info{Name: "shop"}); err != nil {
 					t.Fatal(err)
 				}

@@ -19,6 +19,7 @@ func TestFailedLoginsAreThrottled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		port := start(t, adminToken)
 		const attacker, attempts = "203.0.113.1", 100
+		// Find an address that does not wait behind the same lock as the attacker.
 		other := attacker
 		for i := 2; port.lockFor(other) == port.lockFor(attacker); i++ { // some addresses share a lock
 			other = fmt.Sprintf("203.0.113.%d", i)
@@ -47,6 +48,7 @@ func TestFailedLoginsAreThrottled(t *testing.T) {
 		expect("the operator", other, 0)
 		expect("the operator with the address of the attacker", attacker, attempts*failureDelay)
 
+		// The 100 attempts have 99 pauses between them.
 		guessing.Wait()
 		if got := time.Since(began); got < (attempts-1)*failureDelay {
 			t.Errorf("%d tokens are checked within %v, want %v between any two", attempts, got, failureDelay)

@@ -66,6 +66,7 @@ func TestDocumentIsCurrent(t *testing.T) {
 	addRoles(t, doc)
 
 	text := append(testutil.Must(json.MarshalIndent(doc, "", "  ")), '\n')
+	// make schema writes the file. Otherwise, the result must equal document, which is the embedded openapi.json.
 	if *updateSchema {
 		if err := os.WriteFile("openapi.json", text, 0o644); err != nil {
 			t.Fatal(err)

@@ -7,6 +7,7 @@ import (
 	"testing"
 )
 
+// The test searches the source of this package for calls such as c.Query("limit"), and openapi.yaml for their names.
 // TestEveryRouteWithEveryRole compares the document's endpoints with the routes. TestResponsesMatchTheDocument checks
 // requests and responses.
 func TestEveryQueryParameterIsInTheOpenAPIDocument(t *testing.T) {

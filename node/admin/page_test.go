@@ -46,6 +46,7 @@ func TestPagesAreSelfContained(t *testing.T) {
 			}
 		}
 
+		// An absolute URL would miss the path prefix of a proxy, or load from another site.
 		for _, match := range reference.FindAllStringSubmatch(text, -1) {
 			if strings.HasPrefix(match[1], "/") || strings.Contains(match[1], ":") {
 				t.Errorf("%s refers to %q, which is not relative", name, match[1])
@@ -56,7 +57,8 @@ func TestPagesAreSelfContained(t *testing.T) {
 		}
 	}
 
-	// The HTML pages are not among the files that anybody can read.
+	// The HTML pages are not among the files that anybody can read. Nor may an unknown, escaping or empty name yield
+	// one.
 	for _, hidden := range []string{"page.html", "login.html", "nothing.js", "..%2Fauth.go", ""} {
 		resp := port.send("GET "+pagePath+hidden, "")
 		if resp.Code == 200 && resp.Header.Get("Content-Type") == contentTypes[".html"] {

@@ -77,7 +77,7 @@ func TestEveryRouteWithEveryRole(t *testing.T) {
 	const admitted = 0 // in place of the status of a refusal; the handler may still reject the request
 	unregistered := maps.Clone(roles)
 	for _, route := range port.server.app.GetRoutes(true) {
-		pattern := strings.Replace(route.Method, "HEAD", "GET", 1) + " " + route.Path
+		pattern := strings.Replace(route.Method, "HEAD", "GET", 1) + " " + route.Path // HEAD needs the role of GET
 		delete(unregistered, pattern)
 
 		needed, isListed := roles[pattern]
@@ -89,6 +89,7 @@ func TestEveryRouteWithEveryRole(t *testing.T) {
 		request := route.Method + " " + exampleOf(route.Path)
 		expect := func(who string, wantRefusal int, headers ...string) {
 			got := port.statusOf(request, headers...)
+			// Such a status would count as admitted below, although no handler has worked.
 			if got == http.StatusMethodNotAllowed || got >= 500 {
 				t.Errorf("%s by %s: got status %d", request, who, got)
 			}
@@ -108,6 +109,7 @@ func TestEveryRouteWithEveryRole(t *testing.T) {
 		}
 
 		expect("a stranger", http.StatusUnauthorized)
+		// statusOf sends from the trusted ssoProxy, so the header names a user. Eve is not in the team.
 		expect("a user without a role", http.StatusForbidden, "X-Email: eve@example.com")
 		for rank, role := range roleOrder {
 			refusal := admitted
@@ -136,6 +138,8 @@ func TestOtherSpellingsDoNotAvoidARole(t *testing.T) {
 			"/." + path, "/login/.." + path, "/page/.." + path, "/page/%2e%2e" + path, "/page/..%2F" + path[1:],
 			path + "/../login", path + "?/login", "http://127.0.0.1" + path, "*",
 		} {
+			// X-Nobody is a filler for the stranger, who has no credentials. The method override is one more trick that
+			// must not help.
 			for _, header := range []string{"X-Nobody: 1", bearer("viewer")} {
 				got := port.send("GET "+target, "", header, "X-HTTP-Method-Override: POST")
 				if got.Code < 400 || got.Code >= 500 {

@@ -26,7 +26,9 @@ routes:
 	// An update changes only what it names. An empty value removes a claim.
 	admin.fails("keys update shop --expires 2000-01-01", `^error: --expires: must be in the future`)
 	admin.succeeds("keys update shop --scope read --scope write --claim team=", `^updated shop\n$`)
+	// The row ends with the expiry, the claims and the scopes.
 	admin.succeeds("keys list", `\nshop +admin +\S+ +2099-01-31T00:00:00Z +tier=b +read write\n`)
+	// An expiry can also be a duration, or be removed, which the list shows as a dash.
 	admin.succeeds("keys update shop --expires 30d", `^updated shop\n$`)
 	admin.succeeds("keys update shop --expires never", `^updated shop\n$`)
 	admin.succeeds("keys list", `\nshop +admin +\S+ +- +tier=b +read write\n`)
@@ -77,6 +79,7 @@ routes:
     rate_limit: {name: slow, key_by: user, rate: 1, per: day, burst: 3, strict: true}
 `)
 	token := harness.Token(t, "ann")
+	// Ann uses up her burst of 3.
 	for _, status := range []int{200, 200, 200, 429} {
 		admin.expectStatusWith(status, token)
 	}
@@ -91,7 +94,7 @@ routes:
 	admin.expectStatusWith(200, token)
 
 	admin.fails("limits show fast ann", `^error: no limit "fast"; see gateway limits list\n$`)
-	admin.fails("limits show slow", `key: must be`)
+	admin.fails("limits show slow", `key: must be`) // the limit counts by user, and none is named
 }
 
 // The number comes from a claim of the caller, so the node learns it only with a token.
@@ -185,7 +188,7 @@ func TestReportsAreTextOrJSON(t *testing.T) {
 	t.Parallel()
 	admin := startOperator(t, `routes: [{path: /a, respond: {}}]`)
 
-	admin.succeeds("whoami", `\n\S+ +admin\n`)
+	admin.succeeds("whoami", `\n\S+ +admin\n`) // the second column is the role
 	admin.succeeds("config", `path: /a\n`)
 	admin.succeeds("config", `max_body_bytes: 4194304\n`) // a default that the file does not have
 	admin.succeeds("get /debug/pprof/goroutine?debug=1", `^goroutine profile`)
@@ -231,7 +234,7 @@ routes:
 	admin := operator{nodes[0], t}
 	admin.await("status", exitOK, `^ok: 2 nodes, 1 route\n`)
 
-	// Four things break at once: a node, the upstream, Redis and the configuration.
+	// Four things break at once: a node, the upstream, Redis and the configuration, whose file becomes invalid.
 	nodes[1].Kill()
 	upstream.Stop()
 	redis.Stop()

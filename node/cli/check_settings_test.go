@@ -24,7 +24,8 @@ func (s *signatureSettings) Validate() error {
 	return nil
 }
 
-// The placeholder for a variable that is not set must not fail the middleware's own validation. A written value must.
+// The middleware's own validation wants a secret that begins with whsec_. The placeholder for a variable that is not
+// set must not fail it. A written value must.
 func TestCheckOfMiddlewareSettingsWithoutEnvironment(t *testing.T) {
 	t.Parallel()
 	handler := middleware.WithSettings("sign", func(c fiber.Ctx, _ signatureSettings) error { return c.Next() })

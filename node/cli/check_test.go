@@ -80,7 +80,7 @@ func TestCheckReportsBadVariables(t *testing.T) {
 	t.Parallel()
 
 	// LETTERS is abc, and no other variable is set. Without quotes, an open variable is a syntax error, which hides the
-	// other errors.
+	// other errors. The rest of its line is left out, because it may hold a secret.
 	expectErrors(t, `
 server:
   port: ${LETTERS}
@@ -159,6 +159,7 @@ func TestCheckRevealsNoSecrets(t *testing.T) {
 
 func TestStrictCheckFailsOnWarningsButNotOnNotes(t *testing.T) {
 	t.Parallel()
+	// A weak secret is a warning, which is an error only with --strict.
 	weak := writeConfig(t, "jwt: {secret: weak}\n")
 	expectOutput(t, exitOK, `warning: jwt.secret is weak`, "check", weak)
 	expectOutput(t, exitFailure, `(?s)warning: jwt.secret is weak.*--strict allows no warnings, got 1`,
@@ -215,7 +216,7 @@ routes:
 	expectOutputWithEnv(t, []string{"LEVEL=wrong"}, exitOK, `is valid: 1 route\n`,
 		"check", path, "--no-env", "--strict")
 
-	// A second route with a mistake.
+	// A mistake in a second route is still found, although it is in or beside a variable. A default is checked too.
 	for wrong, want := range map[string]string{
 		`{path: b, upstream: "${URL}"}`:              `routes\[1\].path: must`,
 		`{path: /b, upstream: "${URL:-no-url}"}`:     `routes\[1\].upstream: must`,

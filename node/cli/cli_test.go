@@ -65,7 +65,7 @@ func TestExitCodes(t *testing.T) {
 	f(exitOK, "check", "-c", valid)
 	f(exitFailure, "check", invalid)
 	f(exitFailure, "check", invalid+".missing")
-	f(exitFailure, "-config", invalid)
+	f(exitFailure, "-config", invalid) // without a command, the gateway runs
 	f(exitFailure, "-config="+invalid)
 	f(exitFailure, "run", "--config", invalid)
 	f(exitFailure, "token", "alice", "--config", invalid)
@@ -77,35 +77,36 @@ func TestExitCodes(t *testing.T) {
 
 	// Commands for the admin port, and for credentials.
 	f(exitOK, "admins", "generate", "ann@example.com", "--role", "operator")
-	f(exitFailure, "keys", "list", "--admin", "127.0.0.1:1")
-	f(exitUsage, "admins", "generate", "ann", "--role", "root")
+	f(exitFailure, "keys", "list", "--admin", "127.0.0.1:1")    // nothing listens there
+	f(exitUsage, "admins", "generate", "ann", "--role", "root") // there is no such role
 	f(exitUsage, "status", "--admin", "")
 	f(exitUsage, "status", "--admin", "ftp://a")
 	f(exitUsage, "keys")
 	f(exitUsage, "keys", "ad", "a")
 	f(exitUsage, "keys", "delete", "")
-	f(exitUsage, "keys", "update", "a")
+	f(exitUsage, "keys", "update", "a") // nothing to change
 	f(exitUsage, "keys", "add", "a", "--expires", "soon")
-	f(exitUsage, "keys", "add", "a", "--claim", "pro")
+	f(exitUsage, "keys", "add", "a", "--claim", "pro")         // not NAME=VALUE
 	f(exitUsage, "keys", "generate", "a", "--scope", "orders") // the key would not have it
 	f(exitUsage, "token", "alice", "--ttl", "0s")
 	f(exitUsage, "token", "alice", "--ttl", "999999d")
-	f(exitUsage, "cache", "purge")
-	f(exitUsage, "revoke", "--user", "a", "--jti", "b")
+	f(exitUsage, "cache", "purge")                      // does not say what to purge
+	f(exitUsage, "revoke", "--user", "a", "--jti", "b") // only one of the two is allowed
 
 	// Flags and arguments that are missing, unknown or too many.
 	f(exitUsage, "proxy")
 	f(exitUsage, "proxy", "--to", "no-url")
-	f(exitUsage, "proxy", "--to", "http://a", "--rate", "5")
+	f(exitUsage, "proxy", "--to", "http://a", "--rate", "5") // lacks a period, as in 5/s
 	f(exitUsage, "--nope")
-	f(exitUsage, "-healthcheck")
-	f(exitFailure, "check") // there is no config.yaml
-	f(exitUsage, "check", valid, "--config", valid)
+	f(exitUsage, "-healthcheck")                    // once a flag, now a command
+	f(exitFailure, "check")                         // there is no config.yaml
+	f(exitUsage, "check", valid, "--config", valid) // the file is named twice
 	f(exitUsage, "argument")
 	f(exitUsage, "") // a script with an unset variable must not start a node
 	f(exitUsage, "check", valid, "argument")
 }
 
+// Each command gets a file that it cannot use. That the error names this file shows that it was the one chosen.
 func TestFileAsArgumentOrFlag(t *testing.T) {
 	t.Parallel()
 	invalid := writeConfig(t, "routes: 5\n")
@@ -170,7 +171,7 @@ routes:
 	}
 }
 
-// gateway proxy needs no file, no temporary directory and no secret, even in production.
+// gateway proxy needs no file, no temporary directory and no secret, even in production. It opens no admin port.
 func TestProxyForwardsEveryPathUpToItsRate(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)

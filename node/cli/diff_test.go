@@ -42,6 +42,7 @@ func TestDiffPrintsChangesAndWarnings(t *testing.T) {
 			want:   "~ routes[/a].upstream: ${UNSET} -> http://a/${SECRET}\n1 change\n",
 		},
 		{
+			// A variable that is not set gets a placeholder. For a boolean that is true, so nothing changes.
 			name:   "a boolean that is not set",
 			before: "routes: [{path: /a, respond: {}, auth_required: true}]\njwt: {secret: s}",
 			after:  "routes: [{path: /a, respond: {}, auth_required: '${UNSET}'}]\njwt: {secret: s}",
@@ -57,6 +58,7 @@ func TestDiffPrintsChangesAndWarnings(t *testing.T) {
 				"1 change\n",
 		},
 		{
+			// The same text gets the same placeholder in both files.
 			name:   "a path that is not set",
 			before: `routes: [{path: "${UNSET}", respond: {}}]`,
 			after:  `routes: [{path: "${UNSET}", respond: {}}]`,
@@ -69,6 +71,7 @@ func TestDiffPrintsChangesAndWarnings(t *testing.T) {
 			want:   "+ api_keys_file: keys.yaml\nwarning: may open access: api_keys_file changes\n1 change\n",
 		},
 		{
+			// The names are compared as written, although they lead to different files.
 			name:   "a relative file name in two folders",
 			before: "server: {tls: {cert_file: a.pem, key_file: a.key}}",
 			after:  "server: {tls: {cert_file: a.pem, key_file: a.key}}",

@@ -47,6 +47,7 @@ func TestDocumentationAndHelp(t *testing.T) {
 		rows = slices.Delete(rows, i, i+1)
 	}
 
+	// A row that is left after all commands were visited has no command.
 	check(new(app).root())
 	for _, row := range rows {
 		t.Errorf("docs/reference/cli.md has a row for a command that does not exist: %s", row[1])

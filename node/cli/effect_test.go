@@ -33,25 +33,28 @@ routes:
 	f("limits show user acme", exitOK, `warning: .*key:acme`)
 	f("limits reset user acme", exitOK, `warning: .*key:acme`)
 	f("limits show pair acme,a", exitOK, `warning: .*key:acme`)
+	// A typo for acme.
 	f("limits show user key:acne", exitOK, `warning: .*no API key "acne"`)
+	// Every limit by user has a twin whose ID begins with "ip:". That one counts anonymous requests by address.
 	f("limits reset user 192.0.2.1", exitOK, `warning: .*the limit "ip:`)
 
-	// The limit cannot have such a key.
+	// The limit cannot have such a key: address takes one address, all takes no key, and pair takes a user and a team.
+	// The value of X-Session counts as a secret, so its key is a hash.
 	f("limits reset address ann", exitFailure, `key: must be an IP address .*got "ann"`)
 	f("limits reset address 192.0.2.0/24", exitFailure, `key: must be an IP address`)
 	f("limits reset all ann", exitFailure, `key: must be empty`)
 	f("limits reset pair ann", exitFailure, `key: must have 2 values`)
 	f("limits reset session s3cret", exitFailure, `key: must be hash:`)
 
-	// Values that would have no effect.
+	// Values that would have no effect. The limit user takes its number from the claim quota.
 	f("limits reset user ann --tokens 0", exitUsage, `--tokens: must be positive`)
 	f("keys update acme --claim quota=50k", exitFailure, `claims.quota: must be a positive integer.*got "50k"`)
 	f("keys add other --claim quota=0", exitFailure, `claims.quota: must be a positive integer`)
-	f("keys update acme --claim quota=", exitOK, `^updated acme\n$`)
+	f("keys update acme --claim quota=", exitOK, `^updated acme\n$`) // an empty value removes the claim
 	f("cache purge --tag a,b", exitFailure, `neither spaces nor commas, got "a,b"`)
 
 	// A concurrency limit counts requests in progress, so there is nothing to refund.
-	admin.Token = adminToken
+	admin.Token = adminToken // for AdminRequest
 	resp := admin.AdminRequest("POST", "/limits/permits?key=127.0.0.1", `{"return": 1}`)
 	if resp.Status != 400 {
 		t.Errorf("a refund of permits: got %d %s, want 400", resp.Status, resp.Body)
@@ -89,6 +92,7 @@ routes:
 	admin.fails("revoke --user ann", `user: must begin with .*"okta:".*got "ann"`)
 	admin.succeeds("revoke --user okta:ann", `revoked user okta:ann`)
 	admin.succeeds("revoke --user cert:ann", `revoked user cert:ann`) // a client certificate
+	// Looking changes nothing, so it gets only a warning.
 	admin.succeeds("limits show q ann", `warning: .*"okta:"`)
 }
 
@@ -98,7 +102,7 @@ func TestChangeOfKeyThatIsAlsoConfiguredWarns(t *testing.T) {
 	t.Parallel()
 
 	admin := startOperatorWithoutRedis(t, protectedRoute)
-	admin.succeeds("keys add shop", `not durable`)
+	admin.succeeds("keys add shop", `not durable`) // there is no Redis
 
 	configuredKey := `api_keys: [{name: shop, hash: "sha256:` + strings.Repeat("ab", 32) + `"}]`
 	admin.Replace(configWithoutRedis(protectedRoute + configuredKey))
@@ -147,7 +151,8 @@ routes:
 	useKey(`{"name": "known", "claims": {"n": "100"}}`)
 	useKey(`{"name": "unclear"}`) // looks like a caller that only another node has served
 
-	// Only the second caller gets the warning: its bucket has the configured size, which is the rate of 10.
+	// The node knows the number of the first caller, and only has to print a table. The second gets the warning: its
+	// bucket has the configured size, which is the rate of 10.
 	admin.succeeds("limits show r key:known", `^LIMIT`)
 	admin.succeeds("limits reset r key:unclear --tokens 2", `warning: .*shares of the configured burst of 10`)
 	admin.succeeds("audit", ` 3 used, 2 refunded, as shares of 10`) // the request has cost 5

@@ -56,6 +56,7 @@ func TestOverrideGivesOneCallerAnotherNumber(t *testing.T) {
 	// One request costs 2, and so uses up the quota of acme. The commands help to find that name from the API key.
 	admin.expectStatusWith(200, key)
 	admin.succeeds("limits show calls key:shop", `\ncalls +acme +2 +2 +0 `)
+	// Without key:, shop would be an org. And no API key is called typo.
 	admin.succeeds("limits show calls shop",
 		`warning: the API key "shop" is counted under its claim org, which is "acme"`)
 	admin.succeeds("limits show calls key:typo", `warning: this node knows no API key "typo" with the claim org`)
@@ -79,6 +80,7 @@ func TestOverrideGivesOneCallerAnotherNumber(t *testing.T) {
 	// each.
 	admin.succeeds("limits unset search key:shop", `^ended the override of search key:shop\n$`)
 	admin.succeeds("limits show search key:shop", `\nsearch +key:shop +0 +10 +10 `)
+	// name:calls is the ID of the limit calls. Commands accept both.
 	admin.succeeds("limits unset name:calls acme", `^ended the override of calls acme\n$`)
 	admin.succeeds("audit", `(?s)delete_override +calls acme.*set_override +calls acme`)
 
@@ -94,6 +96,7 @@ func TestOrgNamedLikeAPIKey(t *testing.T) {
 	admin.expectStatusWith(200, admin.succeeds("keys add other --claim org=key:shop", anyOutput))
 	admin.succeeds("limits set calls acme 4", anyOutput)
 
+	// These commands are about the org key:shop. The reset refunds its 2, and its override makes the capacity 6.
 	admin.succeeds("limits set calls key:shop 6", `^calls key:shop: 6`)
 	admin.succeeds("limits reset calls key:shop", `\ncalls +key:shop +0 +6 +6 `)
 	admin.succeeds("limits unset calls key:shop", `^ended the override of calls key:shop\n$`)
@@ -157,9 +160,10 @@ func TestMistakesInBlocks(t *testing.T) {
 	admin, key := startSeller(t)
 
 	// These are errors, and block nobody.
-	admin.run("blocks add --user ann", exitUsage, `"for"`)
+	admin.run("blocks add --user ann", exitUsage, `"for"`) // --for is required
 	// At most 366 days.
 	admin.fails("blocks add --user ann --for 367d", `--for \(in seconds\): must be between 1 and 31622400`)
+	// One bit wider than the widest networks that can be blocked.
 	admin.fails("blocks add --for 1h --address 8.0.0.0/7", `no wider than /8`)
 	admin.fails("blocks add --for 1h --address 2001::/23", `/24 for IPv6`)
 	// Contains the proxies' 10.1.0.0/16.
@@ -175,6 +179,7 @@ func TestMistakesInBlocks(t *testing.T) {
 	admin.succeeds("blocks add --for 1h --user shop", `warning: .* the user key:shop`)
 	admin.succeeds("blocks add --for 1h --user acme", `warning: API keys whose claim org is "acme" are not blocked`)
 	admin.succeeds("blocks add --for 1h --user 192.0.2.1", `warning: .* not the address`)
+	// Nor is a name a pattern. And sha256: begins what a report shows in place of a very long name.
 	for _, command := range []string{"blocks add --for 1h", "revoke"} {
 		admin.succeeds(command+" --user *@spam.example", `warning: there are no wildcards`)
 		admin.succeeds(command+" --user sha256:wSywJKLlVRzKDgj86PHF4x", `warning: .* hashed or quoted`)
@@ -189,11 +194,12 @@ func TestMistakesInOverrides(t *testing.T) {
 	admin.fails("limits set other acme 5", `no limit "other"`)
 	admin.fails("limits set all acme 5 --for 1h", `all callers share this limit`) // the global limit
 	admin.fails("limits set login 192.0.2.1 5 --for 1h", `must not count failed logins`)
+	// name:search@pro is the ID under which search counts the plan pro. An override belongs to search itself.
 	admin.fails("limits set name:search@pro ann 5 --for 1h", `without @pro`)
 	// Unlike a quota, a rate has no period that could end the override.
 	admin.fails("limits set search ann 5", `--for \(in seconds\): must be set`)
 	admin.fails("limits set calls acme 5 --for 0s", `--for \(in seconds\): must be between`)
-	admin.fails("limits set calls acme 0", `gateway blocks add`)
+	admin.fails("limits set calls acme 0", `gateway blocks add`) // to allow nothing, block the caller
 	// One request costs 2, and the largest quota is 100 billion.
 	admin.fails("limits set calls acme 1", `from 2 to 100000000000, got 1\n`)
 	admin.run("limits set calls acme many", exitUsage, `NUMBER: must be`)

@@ -22,6 +22,7 @@ routes:
 		admin.Get("/a", "X-API-Key", strings.Fields(key)[0])
 	}
 
+	// Each report names the plan, or the limit in which it counts.
 	admin.succeeds("route GET /a --claim sub=key:shop --admin "+admin.Admin, `plan +pro \(by claim\)`)
 	admin.succeeds("refusals", `key:shop \(plan pro\) .* for the plan pro`)
 	admin.succeeds("limits list", `search .*; by plan: office unlimited, pro 2\nname:search@pro `)

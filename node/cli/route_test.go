@@ -42,6 +42,7 @@ assumes   no limit is used up
 	output := strings.Replace(regexp.QuoteMeta(explanation), "RANDOM", `\w+`, 1)
 	expectOutput(t, exitOK, "^"+output+"$", "route", config, "--no-env", "GET", "https://shop.example.com/admin/x")
 
+	// Without the shop's host, the route admin gets the request. It needs credentials, for which --claim stands.
 	expectOutput(t, exitOK, `(?s)"route": "admin".*"status": 401.*"upstream_url": ""`,
 		"route", config, "--json", "GET", "/admin")
 	expectOutput(t, exitOK, `(?s)client +10.0.0.1\nuser +ann.*Accept: a, b`,
@@ -64,8 +65,10 @@ func TestTestComparesExpectationsWithTheConfiguration(t *testing.T) {
 	expectOutput(t, exitFailure, `(?s)yaml:1: GET \S+: status: got 200, want 401\n.*hides.*1 passed, 1 failed`,
 		"test", config, oneWrong)
 
+	// Without the shop's host, no route matches /.
 	expectOutput(t, exitOK, `"passed": 1`, "test", config, "--json", writeConfig(t, "- {request: GET /, status: 404}"))
 
+	// An expectation that expects nothing is an error.
 	invalid := writeConfig(t, "- {request: GET /}")
 	expectOutput(t, exitFailure, regexp.QuoteMeta(invalid)+`:1:3: error: \[0\]: must expect`, "test", config, invalid)
 }
@@ -82,5 +85,5 @@ func TestRouteAsksANode(t *testing.T) {
 	admin.succeeds(route+" --ip 10.0.0.1", `client +10.0.0.1\nuser +key:shop\n`)
 	admin.succeeds(route+" --json", `"status": 200`)
 	admin.run(route+" -H X-API-Key:other", exitUsage, `must not be repeated`)
-	admin.run(route+" --config other.yaml", exitUsage, `admin config`)
+	admin.run(route+" --config other.yaml", exitUsage, `admin config`) // the two flags exclude each other
 }

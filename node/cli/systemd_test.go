@@ -57,6 +57,7 @@ routes: [{path: /x, respond: {status: 200, body: ` + body + `}}]
 	// A node reports that it is ready, and is killed. It leaves its socket behind.
 	harness.StartProcess(t, file("0", "first"), env...).Kill()
 	reload(exitFailure, "cannot reach the node")
+	// The READY=1 of the killed node still waits in the socket of systemd.
 	message := make([]byte, 64)
 	_ = systemd.SetReadDeadline(time.Now().Add(testutil.Timeout))
 	if size, _, err := systemd.ReadFrom(message); err != nil || string(message[:size]) != "READY=1" {
@@ -70,6 +71,7 @@ routes: [{path: /x, respond: {status: 200, body: ` + body + `}}]
 	reload(exitFailure, "admin.port: cannot change")
 	reload(exitFailure, "admin.port: cannot change")
 
+	// With the old admin port, the reload succeeds, and is in effect as soon as the command returns.
 	node.Replace(file("0", "third"))
 	reload(exitOK, "")
 	if got := node.Get("/x").Body; got != "third" {

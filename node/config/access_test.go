@@ -52,7 +52,9 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 		})
 	}
 
-	// A variant inherits rules, and can add stricter ones for another upstream.
+	// Each case has the keys of the base, those of the variant, and the rules that the variant ends up with. A variant
+	// inherits rules, and can add stricter ones for another upstream. Its allow replaces that of the base, but deny and
+	// middleware add up.
 	const networks = `allow: ["10.0.0.0/8"], deny: ["10.0.0.1"]`
 	f(networks, ``, Access{Allow: []string{"10.0.0.0/8"}, Deny: []string{"10.0.0.1"}})
 	f(networks, networks, Access{Allow: []string{"10.0.0.0/8"}, Deny: []string{"10.0.0.1"}})
@@ -63,6 +65,7 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 	f(``, `forward_auth: off`, Access{})
 	f(`auth_optional: true`, ``, Access{AuthOptional: true})
 	f(`auth_optional: true`, `upstream: "http://b", auth_required: true`, Access{AuthRequired: true})
+	// This base has no upstream, so the upstream of the variant counts as another one.
 	f(`respond: {status: 403}`, `auth_required: true`, Access{AuthRequired: true})
 
 	// Required scopes and claims add up.
@@ -71,14 +74,14 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 	staffRules := Access{AuthRequired: true, Require: scopeA, Issuers: []string{"staff"}}
 	f(staffOnly, ``, staffRules)
 	f(staffOnly, staffOnly, staffRules)
-	f(staffOnly, `auth_optional: false`, staffRules)
+	f(staffOnly, `auth_optional: false`, staffRules) // the base has no auth_optional to switch off
 	f(staffOnly, `upstream: "http://b", require: {scope: b, claims: {c: d}}`, Access{
 		AuthRequired: true,
 		Require:      &auth.Requirement{Scope: "a b", Claims: map[string][]string{"c": {"d"}}},
 		Issuers:      []string{"staff"},
 	})
 
-	// A variant may replace one kind of authentication by another.
+	// A variant may replace one kind of authentication by another. The kinds here are forward_auth, JWTs and API keys.
 	login := &ForwardAuth{}
 	login.SetDefaults()
 	login.URL = "http://login"
@@ -124,7 +127,7 @@ func TestVariantCannotWeakenItsBase(t *testing.T) {
 		})
 	}
 
-	// Authentication.
+	// Authentication. Each case has the keys of the base, those of the variant, and the key that gets the error.
 	f(`auth_required: true`, `upstream: "http://b", auth_required: false`, "auth_required")
 	f(`auth_optional: true`, `auth_optional: false`, "auth_optional")
 	f(`auth_required: true, forward_auth: {url: "http://login"}`, `auth_required: false`, "auth_required")
@@ -156,7 +159,7 @@ func TestVariantCannotWeakenItsBase(t *testing.T) {
 	f(`rate_limit: {rps: 1}`, `rate_limit: []`, "rate_limit")
 	f(`rate_limit: {rps: 1}`, `rate_limit: off`, "rate_limit")
 
-	// What the base tells its upstream.
+	// What the base tells its upstream. Another spelling (x_role, Tenant) or a wildcard still means the same name.
 	f(`request_headers: {remove: X-Role}`, `request_headers: off`, "request_headers")
 	f(`request_headers: {set: {X-Role: user}}`, `request_headers: {set: {x_role: admin}}`, "request_headers")
 	f(`request_headers: {set: {X-Role: user}}`, `request_headers: {add: {X-Role: admin}}`, "request_headers")
@@ -187,6 +190,7 @@ func TestVariantCannotBeStricterThanARouteWithTheSameUpstream(t *testing.T) {
 	f(`forward_auth: {url: "http://login"}`, `forward_auth: off, auth_required: true, allow: [10.0.0.0/8]`, "allow")
 
 	t.Run("a second variant has the same upstream", func(t *testing.T) {
+		// The base goes to http://b. Both variants have the default http://a, and only the first needs a token.
 		const secondVariant = `  - {path: /a, headers: {X-Beta: "2"}}`
 		text := fileWithVariant(`upstream: "http://b"`, `auth_required: true`) + secondVariant
 		expectErrorInVariant(t, text, "auth_required: must not be stricter than in routes[2]")
@@ -259,6 +263,7 @@ routes:
 	const mustWriteAllow = "routes[1]: must write allow"
 	f(`redirect: /b`, `upstream: "http://b"`, mustWriteAllow)
 	f(`upstream: "http://a"`, `upstreams: [{url: "http://a"}, {url: "http://b"}]`, mustWriteAllow)
+	// Another Host header can reach another service behind the same address.
 	f(`upstream: "http://ingress"`, `upstream: "http://ingress", upstream_host: admin.internal`, mustWriteAllow)
 	f(`upstream: "http://ingress"`, `upstream: "http://ingress", preserve_host: true`, mustWriteAllow)
 	f(`upstream: "http://a"`, `redirect: /b`, valid)
@@ -343,6 +348,7 @@ func TestVariantDoesNotLoseADefaultUnnoticed(t *testing.T) {
 			fixes:    []string{`forward_auth: {url: "http://guests"}`},
 		},
 		{
+			// Any difference from the default section counts, even in the timeout.
 			sections: `forward_auth: {url: "http://login", timeout_ms: 100}`,
 			base:     `forward_auth: {url: "http://login"}`,
 			wantKey:  "forward_auth",
@@ -385,6 +391,7 @@ func TestVariantDoesNotLoseADefaultUnnoticed(t *testing.T) {
 			fixes:    []string{`rate_limit: {rps: 10}`},
 		},
 		{
+			// A rate does not stand in for a quota.
 			sections: `defaults: {rate_limit: {quota: 5, per: day}}`,
 			base:     `rate_limit: {rps: 1000}`,
 			wantKey:  "rate_limit",
@@ -409,7 +416,8 @@ func TestVariantDoesNotLoseADefaultUnnoticed(t *testing.T) {
 			fixes:    []string{`request_headers: {remove: X-Role}`, `request_headers: off`},
 		},
 
-		// These variants lose nothing.
+		// These variants lose nothing: there is no default, or the base keeps it or is stricter. A deny adds to the
+		// default, and a rate with another number is still a rate.
 		{sections: "defaults: {auth_required: true, plans: false}\nplans: {default: {rps: 10, key_by: user}}"},
 		{base: `auth_required: false, rate_limit: off`},
 		{sections: `defaults: {auth_required: true, issuers: staff, require: {scope: admin}}`},

@@ -156,6 +156,7 @@ func TestInvalidServerSection(t *testing.T) {
 	expectErrors(t, "server: {port: 70000}", "server.port: must be between 0 and 65535, got 70000 (line 1)")
 	expectErrors(t, "server: [1]", "server: must be a section of keys, got a list")
 	expectErrors(t, "server: {host: example.com}", `server.host: must be an IP address or localhost, got "example.com"`)
+	// A prefix has at most 32 bits.
 	expectErrors(t, "server: {trusted_proxies: [10.0.0.0/33]}", "server.trusted_proxies[0]: ")
 	expectErrors(t, "server: {drain_delay_ms: 130000}", // as long as the default of drain_timeout_ms
 		"server.drain_delay_ms: must be less than drain_timeout_ms (130000), got 130000")
@@ -165,7 +166,8 @@ func TestInvalidServerSection(t *testing.T) {
 	expectErrors(t, "server: {max_in_flight: -1}",
 		"server.max_in_flight: must be between 1 and 1000000, or unlimited, got -1")
 
-	// TLS and the port for plain HTTP.
+	// TLS and the port for plain HTTP. ACME stores certificates in storage_dir, which suits only a single node, or else
+	// in Redis, which also takes cluster.secret_key.
 	expectErrors(t, "server: {tls: {cert_file: a}}",
 		`server.tls.cert_file: must be set together with tls.key_file, got "a" and ""`)
 	expectErrors(t, "server: {tls: {cert_file: /absent, key_file: /absent}}",
@@ -328,6 +330,7 @@ func TestInvalidCORS(t *testing.T) {
 	expectErrors(t, `cors: {allow_origins: ["https://example.com:443"]}`, asBrowsers)
 	expectErrors(t, `cors: {allow_origins: ["http://example.com:80"]}`, asBrowsers)
 	expectErrors(t, `cors: {allow_origins: ["https://user@example.com"]}`, asBrowsers)
+	// Anybody can have a name below *.com, and file:// has no host.
 	expectErrors(t, `cors: {allow_origins: ["https://*.com", "file://"]}`, "cors.allow_origins[0]",
 		"cors.allow_origins[1]")
 
@@ -401,10 +404,12 @@ func TestInvalidLimits(t *testing.T) {
 		})
 	}
 
+	// A route can have several limits if they differ in key_by or in their period.
 	f(`{rps: 1, key_by: user}, {rate: 100, per: hour, key_by: user},
 	   {rps: 1, key_by: "header:X-Tenant"}, {rps: 1, key_by: "claim:https://x/t"}`)
 
-	// Rates and waiting. The burst defaults to the rate, and a request can wait for at most 10 minutes.
+	// Rates and waiting. The burst defaults to the rate, and a request can wait for at most 10 minutes. The error for
+	// too high a rate rounds it to whole requests a second.
 	f(`{rps: 1, cost: 2}`, ".cost: must be from 1 to the burst 1, got 2")
 	f(`{rps: 1, cost: -1}`, ".cost: must be from 1 to the burst 1, got -1")
 	f(`{rate: 5, per: week}`, `.per: must be one of second, minute, hour, day, got "week"`)
@@ -440,7 +445,7 @@ func TestInvalidLimits(t *testing.T) {
 	f(`{concurrency: 5, per: day}`, ".concurrency: must not be used together with per, cost or cost_from")
 	f(`{concurrency: -5}`, ".concurrency: must be from 1 to")
 
-	// Costs from the response.
+	// Costs from the response. In a JSON path, + adds fields and | separates alternatives, without spaces.
 	f(`{rps: 5, cost_from: "json:a.b+c|d"}`)
 	f(`{rps: 5, cost_from: "json:a+"}`, ".cost_from: must be one of")
 	f(`{rps: 5, cost_from: "json:a | b"}`, ".cost_from: must be one of")
@@ -460,7 +465,8 @@ func TestInvalidLimits(t *testing.T) {
 	f(`{rps: 5, key_by: "ip:x"}`, ".key_by: must be one of")
 	f(`{rps: 5, key_by: claim}`, ".key_by: must be one of")
 
-	// Several limits of one route.
+	// Several limits of one route. Each needs an ID of its own, which is its name or else its key_by and period. The
+	// error for a repeated ID is always reported at key_by.
 	f(`{quota: 5, per: month}, {quota: 6, per: month, time_zone: Asia/Tokyo}`,
 		`[1].key_by: must differ from the other limits`)
 	f(`{rps: 5, key_by: ip}, {rps: 6, key_by: ip}`, `[1].key_by: must differ from the other limits here`)
@@ -603,7 +609,8 @@ global_rate_limit: {rps: 6, key_by: global}
 func TestSettingsThatNeedARestart(t *testing.T) {
 	t.Parallel()
 
-	// A node runs with the defaults, and reloads text. Without wanted keys, it needs no restart.
+	// A node runs with the defaults, and reloads text. The wanted keys are those that need a restart; all other keys in
+	// text can change while it runs.
 	f := func(text string, want ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(text), func(t *testing.T) {
@@ -682,6 +689,7 @@ api_keys:
 // Parse returns either a configuration or an error, and never panics.
 func FuzzParse(f *testing.F) {
 	f.Add(oldestConfig)
+	// An anchor that contains itself, and a variable without quotes in a flow mapping.
 	f.Add("a: &a [*a]")
 	f.Add("routes: [{path: ${A:-x}}]")
 

@@ -113,6 +113,7 @@ func TestDefaultsFillInWhatARouteOmits(t *testing.T) {
 			want:     []string{`path: /a, upstream: "http://a", rewrite: /b`},
 		},
 		{
+			// strict has auth_required, a required scope, and issuers.
 			name:     "a public route takes no rules for tokens",
 			defaults: strict,
 			routes:   []string{`path: /a, upstream: "http://a", auth_required: false`},
@@ -159,7 +160,8 @@ func TestDefaultsFillInWhatARouteOmits(t *testing.T) {
 	}
 }
 
-// An invalid default is reported once, for the first route that inherits it.
+// An invalid default is reported once, for the first route that inherits it or for defaults itself. The negative times
+// in lines 11 and 12 are the routes' own. routes[2], a variant, must add no error.
 func TestErrorsInDefaultsHaveTheirLine(t *testing.T) {
 	t.Parallel()
 	// The mistakes are negative times, more than 10 attempts, no address, a name in the defaults, a header name with a

@@ -35,6 +35,7 @@ func deployment(more ...string) strictyaml.Lookup {
 func TestEnvironmentTurnsTheOldestConfigIntoACluster(t *testing.T) {
 	t.Parallel()
 	tokenFile := writeTempFile(t, "hidden-in-a-secret-file")
+	// ADMIN_TOKEN is emptied, so that the token comes from its file.
 	lookup := deployment("PORT", "1234", "ADMIN_TOKEN", "", "ADMIN_TOKEN_FILE", tokenFile)
 
 	cfg, err := Parse([]byte(oldestConfig), lookup)
@@ -62,7 +63,8 @@ func TestEnvironmentTurnsTheOldestConfigIntoACluster(t *testing.T) {
 }
 
 // Each case is a file, and the variables of the deployment that it makes the gateway ignore: those for the keys that it
-// sets or switches off, and those that would then make no sense.
+// sets or switches off, and those that would then make no sense. A key without a value sets nothing. A Redis URL has
+// its own password. Beside accounts in admin.tokens, ADMIN_TOKEN is probably one person's token.
 func TestFileWinsOverEnvironment(t *testing.T) {
 	t.Parallel()
 
@@ -176,6 +178,7 @@ func TestEnvironmentDefaultsAreDocumentedAndPassedOn(t *testing.T) {
 		}
 	}
 
+	// The configuration of an empty file, only to list the variables.
 	cfg := Config{source: new(strictyaml.Document)}
 	for _, setting := range cfg.environmentDefaults() {
 		expect("docs/reference/environment.md", fmt.Sprintf("| `%s` | `%s` |", setting.variable, setting.key))
@@ -205,7 +208,7 @@ func linkVariables(service, protocol string) []string {
 func TestServiceLinksAreIgnored(t *testing.T) {
 	t.Parallel()
 
-	// Each prefix of a variable could be the name of a Service.
+	// Each prefix of a variable could be the name of a Service. The configuration of an empty file lists the variables.
 	var services []string
 	empty := Config{source: new(strictyaml.Document)}
 	for _, setting := range empty.environmentDefaults() {
@@ -246,7 +249,8 @@ func TestOnlySecretDefaultsComeFromFiles(t *testing.T) {
 	const hidden = "hidden-in-a-secret-file"
 	path := writeTempFile(t, hidden)
 
-	// Every variable gets a twin that ends in _FILE. Only the secrets may be read from it.
+	// Every variable gets a twin that ends in _FILE. Only the secrets may be read from it; the values that deployment
+	// gives them are emptied for that. The configuration of an empty file lists the variables.
 	variables := []string{"ADMIN_TOKEN", "", "REDIS_PASSWORD", "", "CLUSTER_SECRET_KEY", "", "LOG_LEVEL", "warn"}
 	empty := Config{source: new(strictyaml.Document)}
 	for _, setting := range empty.environmentDefaults() {
@@ -280,7 +284,8 @@ func TestOnlySecretDefaultsComeFromFiles(t *testing.T) {
 }
 
 // If every address is a trusted proxy, any client can forge its address. A variable may be meant for another program,
-// so that is an error there. What the operator has written into the file gets a warning.
+// so that is an error there. What the operator has written into the file gets a warning. "default" means that the file
+// omits the key, so that TRUSTED_PROXIES supplies it.
 func TestTrustingEveryAddress(t *testing.T) {
 	t.Parallel()
 	const refused = "server.trusted_proxies: must list only your proxies"

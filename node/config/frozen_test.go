@@ -7,7 +7,7 @@ import (
 
 // An upstream that accepts connections but never responds keeps its share of the requests, unless a health check or a
 // timeout notices it. Only a timeout below the default of 120 s counts. With a single upstream, there is nothing to
-// fail over to.
+// fail over to. One with the weight 0 does not count, and a backup needs no check.
 func TestWarningIfNothingNoticesAFrozenUpstream(t *testing.T) {
 	t.Parallel()
 	const (

@@ -54,13 +54,15 @@ x-permits: &permits {key_by: user, concurrency: 4}
 		// Either limit can come from a plan.
 		{plans: "plans: {default: [*permits]}", routes: "{path: /a, rate_limit: *budget}"},
 		{
+			// The plan pro has no concurrency limit.
 			plans:         "plans: {default: [*permits], pro: []}",
 			routes:        "{path: /a, rate_limit: *budget}",
 			wantWarningAt: "routes[0].rate_limit",
 		},
 		{plans: "plans: {default: [*budget]}", routes: "{path: /a}, {path: /b}", wantWarningAt: "plans.default"},
 		{
-			plans:  "plans: {default: [*budget]}",
+			plans: "plans: {default: [*budget]}",
+			// /b is public, so its callers have no plan and no budget.
 			routes: "{path: /a, rate_limit: *permits}, {path: /b, auth_required: false}",
 		},
 	}

@@ -98,6 +98,7 @@ func TestGuessableSecretIsRejectedInProduction(t *testing.T) {
 	}
 }
 
+// A secret gives HS256, and public keys give all algorithms for public keys. A written list replaces both.
 func TestDefaultAlgorithmsOfAnIssuerFollowFromItsKeys(t *testing.T) {
 	t.Parallel()
 	f := func(text string, want ...string) {
@@ -133,6 +134,7 @@ func TestPublicKeysNeedAnIssuerAndAnAlgorithm(t *testing.T) {
 		checkErrorPrefix(t, text, err, want)
 	}
 
+	// The issuer must be written; an empty variable does not count.
 	const needsIssuer = "jwt.issuer: must be written with jwks_url or public_key_file, got none"
 	f(`jwt: {jwks_url: "https://login.example/jwks", algorithms: [RS256]}`, needsIssuer)
 	f(`jwt: [{public_key_file: key.pem}]`, needsIssuer)
@@ -141,7 +143,8 @@ func TestPublicKeysNeedAnIssuerAndAnAlgorithm(t *testing.T) {
 		"jwt.algorithms: must list at least one")
 }
 
-// Otherwise, an operator learns of the next reason only at the next start.
+// Otherwise, an operator learns of the next reason only at the next start. The file has an invalid port, three public
+// secrets for development, two URLs without https, and a missing file. Its line 1 is empty.
 func TestProductionReportsEveryReasonAtOnce(t *testing.T) {
 	t.Parallel()
 	_, err := loadText(`
@@ -183,7 +186,7 @@ func TestRiskySettingsGetAWarning(t *testing.T) {
 	f("jwt: {secret: [a-secret-of-more-than-thirty-two-bytes, short]}", "jwt.secret[1] is weak")
 	f("jwt: {issuer: a, jwks_url: 'https://a/keys'}", "jwt.audience is missing")
 	f("jwt: {issuer: a, jwks_url: 'https://a/keys', audience: shop}", noWarning)
-	f("jwt: {issuer: a, jwks_url: 'https://a/keys', audience: []}", noWarning)
+	f("jwt: {issuer: a, jwks_url: 'https://a/keys', audience: []}", noWarning) // an empty list is a decision
 
 	// A limit for each user needs something that names the user.
 	const noUser = "routes[0] has a limit for each user, but no authentication"
@@ -197,6 +200,7 @@ func TestRiskySettingsGetAWarning(t *testing.T) {
 	// Without Redis, a quota does not survive a restart.
 	f("redis: {addrs: []}\n"+routeWith("name: a, rate_limit: {quota: 5, per: day}"),
 		"routes[0].rate_limit: the quota resets")
+	// A built-in endpoint is hidden by a route, or moved to where a load balancer cannot reach it.
 	f("routes: [{path: '/health', upstream: 'http://a'}]", "routes[0] replaces /health of the gateway")
 	f("server: {builtin: {ready: admin}}\nadmin: {host: 127.0.0.1}",
 		"server.builtin.ready is admin, but other machines cannot reach the admin port")

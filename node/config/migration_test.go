@@ -43,6 +43,7 @@ func TestMigrationTables(t *testing.T) {
 // TestMigrationTables would prove nothing if its checks accepted everything.
 func TestWrongKeysInMigrationTablesAreFound(t *testing.T) {
 	t.Parallel()
+	// Four keys that do not exist at that path, and three settings with an unknown key or value.
 	for _, code := range []string{
 		"strip_path", "server.tls.cert", "retry.attempts.max", "tls.cert_file",
 		"retry: {tries: 1}", "balance: least_conn", "rate_limit: {quota: 5, per: year}",

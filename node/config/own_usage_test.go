@@ -53,7 +53,7 @@ func TestValidationOfUsageRoutes(t *testing.T) {
 	// It needs a user.
 	f("auth_optional: true, respond: {usage: [calls]}", "", "needs auth_required")
 	f("respond: {usage: [calls]}", "defaults: {auth_required: true}", valid)
-	f("respond: {usage: [calls]}", `forward_auth: {url: "http://a"}`, "with user_header")
+	f("respond: {usage: [calls]}", `forward_auth: {url: "http://a"}`, "with user_header") // this service names no user
 
 	// For a quota that counts by a claim, the route itself must say whose claims it trusts, if that is more than the
 	// issuer of /api. Without issuers, it would trust API keys too.
@@ -74,7 +74,8 @@ func TestValidationOfUsageRoutes(t *testing.T) {
 		"forward_auth: must be written")
 	f("respond: {usage: [org]}, "+login, routeWithOrg("auth_required: true"), valid)
 
-	// It must not be charged to the quota through the defaults, its base route or a plan.
+	// It must not be charged to the quota through the defaults, its base route or a plan. user-quota-day is the name
+	// that the unnamed quota of the plan gets.
 	const (
 		charged = "that the route is charged to"
 		calls   = "{name: calls, key_by: user, quota: 5, per: day}"

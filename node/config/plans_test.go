@@ -88,6 +88,7 @@ func TestMistakesInPlans(t *testing.T) {
 		"plan_rules[0].addresses[0]: must be an address or a CIDR")
 	f("a condition on headers", withRule("{plan: pro, headers: {User-Agent: app}}"),
 		"plan_rules[0].headers: unknown key")
+	// With two issuers, a rule must say whose claims it trusts.
 	f("claims of any issuer", twoIssuers+withRule("{plan: pro, claims: {groups: premium}}"),
 		"plan_rules[0].issuers: must name the entries of jwt whose claims can select the plan")
 	f("an unknown issuer", twoIssuers+withRule("{plan: pro, issuers: [stuff]}"),
@@ -131,6 +132,7 @@ func TestWarningsAndNotesAboutPlans(t *testing.T) {
 
 	// A warning or a note must contain want, and none may contain wantNot.
 	tests := []struct{ name, text, want, wantNot string }{
+		// Anonymous callers have no plan, unless a rule gives them one by their address.
 		{name: "by_plan on a public route", text: publicRoute, want: "by_plan has no effect"},
 		{
 			name:    "by_plan on a public route with a rule by address",
@@ -156,6 +158,7 @@ routes:
 			want: "does not protect the middleware",
 		},
 		{
+			// The second limit has no by_plan, so it is checked before the middleware.
 			name: "middleware behind two limits",
 			text: `
 routes:
@@ -173,6 +176,7 @@ routes:
 			want: `the API key shop has the plan "por"`,
 		},
 		{
+			// A cost in bytes is known only afterwards, so parallel requests of the plan pro can overdraw the quota.
 			name: "a budget with unlimited concurrency",
 			text: `
 routes:
@@ -201,6 +205,7 @@ routes:
 	}
 }
 
+// Any change of by_plan or plan_rules may give somebody more, so each is named. So is a route that leaves the plans.
 func TestDiffNamesChangesOfPlansThatOpenAccess(t *testing.T) {
 	t.Parallel()
 	const premium = `plan_rules: [{plan: pro, claims: {groups: premium}}]`

@@ -34,7 +34,7 @@ func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 	for i := range changes {
 		first.Record(Event{Who: "ann", Action: "update_key", Subject: fmt.Sprint(i), New: difference})
 		network.Sync()
-		clock.Advance(time.Second)
+		clock.Advance(time.Second) // so that the changes have a clear order
 	}
 
 	later, laterLines := start("later")

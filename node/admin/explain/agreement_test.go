@@ -252,7 +252,8 @@ func TestAgreesWithARunningGateway(t *testing.T) {
 		gateway.Stop()
 	}
 
-	// The random requests must have reached each kind of response often enough.
+	// The random requests must have reached each kind of response often enough; 10 is an arbitrary minimum. 204 is a
+	// CORS preflight, 308 a redirect, 418 a route that responds itself, and the rest after 200 are refusals.
 	t.Log("requests by status:", statuses)
 	for _, status := range []int{200, 204, 308, 400, 401, 403, 404, 405, 413, 418, 431} {
 		if statuses[status] < 10 {

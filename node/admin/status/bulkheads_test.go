@@ -8,7 +8,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 )
 
-// All three routes fail. The shop hangs and has crowded out the blog. The cart has the shop's upstream, but no refusal.
+// All three routes fail. The shop hangs and has crowded out the blog: a refusal by a full bulkhead names the upstream
+// that fills it as its Culprit. The cart has the shop's upstream, but no refusal.
 func TestFullBulkheadHidesOnlyTheRoutesThatItRefuses(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
@@ -26,7 +27,7 @@ func TestFullBulkheadHidesOnlyTheRoutesThatItRefuses(t *testing.T) {
 	}
 
 	var subjects []string
-	for _, problem := range findProblems(view, 0) {
+	for _, problem := range findProblems(view, 0) { // 0: no members are expected
 		subjects = append(subjects, problem.Subject)
 	}
 

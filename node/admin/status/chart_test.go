@@ -55,7 +55,7 @@ func runChart(openedAt int, nodes ...chartNode) (*clusterTraffic, Chart) {
 
 // Each point is the cluster's rate over 5 seconds: 10 for each member. The 18 seconds give 4 points. A point is
 // incomplete if a member's requests in it are unknown: its status never arrived or has no steps, or this node did not
-// run yet.
+// run yet. Statuses arrive only while a page is open, but each brings the member's past steps along.
 func TestChartMarksWhatIsUnknown(t *testing.T) {
 	t.Parallel()
 	always := chartNode{until: 18}

@@ -107,7 +107,8 @@ func TestEachChangeOfTheClusterIsAnEvent(t *testing.T) {
 }
 
 // Everything that was wrong in the first state has ended in the second, and each end is an event. Half-open counts as
-// open. That the purge is forgotten is no event.
+// open. That the purge is forgotten is no event. In the second state, isLost says that c has left rather than failed,
+// and slow has only the name of this node, which is the subject of the event about slow Redis.
 func TestEventsOfRecovery(t *testing.T) {
 	t.Parallel()
 	before := clusterState{

@@ -14,7 +14,7 @@ func TestHistoryIsBounded(t *testing.T) {
 	t.Parallel()
 	past := &history{}
 	start := time.Unix(1_800_000_000, 0)
-	isLost := func(string) bool { return true }
+	isLost := func(string) bool { return true } // a member that is gone has failed; either kind of event would do
 
 	// In each second, a member named after that second replaces the last one. Member a reports the second as its rate.
 	for second := range 1000 {
@@ -55,6 +55,7 @@ func TestSeriesInUseDoNotChange(t *testing.T) {
 	_, members, _ := past.snapshot()
 	before := slices.Clone(members["a"].RPS)
 
+	// One more second, with any rate that the series does not have yet.
 	past.append(nil, map[string]Status{"a": {Stats: Stats{RPS: new(uint64(7777))}}})
 
 	if !slices.Equal(members["a"].RPS, before) {

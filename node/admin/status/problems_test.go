@@ -35,7 +35,8 @@ func expectFindings(t *testing.T, name string, view View, want ...string) {
 	})
 }
 
-// It takes at least five unmatched requests, which are more than half of all.
+// It takes at least five unmatched requests, which are more than half of all. In View.routing, ClientErrors are the
+// requests without a route.
 func TestManyUnmatchedRequestsAreANote(t *testing.T) {
 	t.Parallel()
 	expectFindings(t, "five of nine", View{routing: Responses{Requests: 9, ClientErrors: 5}},
@@ -67,6 +68,7 @@ func TestProblemsOfNodes(t *testing.T) {
 	expectFindings(t, "another configuration", View{Members: []Member{{Name: "a", Drifted: true}}},
 		"the configuration of node a differs from the majority")
 
+	// A node that has rejected a file also differs from the majority, which must be no second problem.
 	rejected := func(name string, errs ...string) Member {
 		return Member{Name: name, Drifted: true, Config: ConfigStatus{Result: ResultRejected, Errors: errs}}
 	}
@@ -112,6 +114,7 @@ func TestSlownessIsAProblem(t *testing.T) {
 	}
 	const overAQuarter = "that is over a quarter of redis.timeout_ms, and each check in Redis waits for it"
 
+	// Only IsRedisSlow counts, not the time.
 	expectFindings(t, "the node does not find Redis slow",
 		View{Members: []Member{{Name: "a", Mode: limiter.ModeRedis, Stats: Stats{RedisMS: 40}}}})
 	expectFindings(t, "Redis is slow on two nodes",
@@ -246,13 +249,16 @@ func TestRouteIsDegradedWhenClientsKeepGivingUp(t *testing.T) {
 	f("in one burst, and then one is served", fine,
 		phase{seconds: 1, givenUp: 50}, phase{seconds: 30}, phase{seconds: 1, served: 1})
 
+	// The upstream's 4xx are answers.
 	f("a few, while the upstream sends 404s", fine, phase{seconds: 60, givenUp: 1, rejected: 100})
+	// The gateway's own refusals are no answers.
 	f("all that a concurrency limit admits", degraded, phase{seconds: 60, givenUp: 1, refused: 100})
 	f("nine of ten", degraded, phase{seconds: 60, givenUp: 9, served: 1})
 	f("eight of ten", fine, phase{seconds: 60, givenUp: 8, served: 2})
 	f("eight of ten, and all in the last seconds", fine,
 		phase{seconds: 60, givenUp: 8, served: 2}, phase{seconds: 5, givenUp: 10})
 
+	// On either side of the minimum of ten clients.
 	f("twelve in a minute", degraded, phase{seconds: 60, givenUp: 1, everySeconds: 5})
 	f("six in a minute", fine, phase{seconds: 60, givenUp: 1, everySeconds: 10})
 }
@@ -329,7 +335,7 @@ func TestNodesOnDifferentRedisServersAreAProblem(t *testing.T) {
 func TestBreakerWithoutRequestsIsOnlyANote(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
-	due := now.Add(-time.Second)
+	due := now.Add(-time.Second) // a probe is allowed, so the breaker would admit the next request
 
 	tests := []struct {
 		name           string

@@ -99,7 +99,8 @@ func TestStatusesAreSentOnDemand(t *testing.T) {
 			t.Errorf("%d messages were sent while nobody looked", sent)
 		}
 
-		// One request for the cluster's state gets all statuses at once.
+		// One request for the cluster's state, on any member, gets all statuses at once. Each member reports its own
+		// number as its rate. The bound of 10 ms is a round trip and slack.
 		viewer := fake.members["node-7"].statuses
 		start := time.Now()
 		viewer.wait()
@@ -157,6 +158,7 @@ func TestSilentMemberDelaysTheViewOnlyBriefly(t *testing.T) {
 		time.Sleep(time.Minute)
 		expect(maxWait, "a", "c")
 
+		// The row of b on the page has no metrics, rather than zeros.
 		row := newMember(cluster.Member{Name: "b"}, viewer.current()["b"])
 		if row.RPS != nil || row.Config.Loads != nil {
 			t.Errorf("got %+v, want no metrics", row)

@@ -38,7 +38,7 @@ func TestUsageInLargeClusterIsSmallAndHasFailingAndSlowRoutes(t *testing.T) {
 	busy.backends["slow"] = slow
 
 	// With 5 members, a status has up to 700 routes and 200 backends. With 100, it has a twentieth of that: 45 entries
-	// of about 50 bytes.
+	// of about 50 bytes. That makes 2250, and the rest of the 2500 is slack.
 	const members = 100
 	got := busy.share(members)
 
@@ -108,6 +108,7 @@ func TestUsageMeterTurnsCountersIntoRates(t *testing.T) {
 		}
 	}
 
+	// Each call is one second: the counter, and how much it has grown since the last.
 	expectRate(5, 5)
 	expectRate(5, 0)
 	expectRate(9, 4)
@@ -130,6 +131,7 @@ func TestUsageOfAllMembersIsAdded(t *testing.T) {
 		sharedRecentRequests: 30,
 		sharedRecentMicros:   50_000,
 	}
+	// The 1000s and the 1s are requests, errors and cache hits that must not appear in the sum.
 	statuses := map[string]Status{
 		"self":  {Usage: usage{Routes: []sharedRoute{{nameHash("/a"), 1000, 1000, 1000}}}},
 		"other": {Usage: usage{Routes: []sharedRoute{reported, {nameHash("/removed"), 1, 1, 1}}}},

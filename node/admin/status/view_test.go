@@ -15,7 +15,8 @@ import (
 func TestMajorityHash(t *testing.T) {
 	t.Parallel()
 
-	// The members have loaded their configurations in the order of hashes. An empty hash is not known.
+	// The first argument is the wanted majority. The members have loaded their configurations in the order of hashes.
+	// An empty hash is not known.
 	f := func(want string, hashes ...string) {
 		t.Helper()
 		t.Run(testutil.CaseName(hashes), func(t *testing.T) {
