@@ -19,7 +19,7 @@ func TestSampleCountsRequestsSinceTheLastOne(t *testing.T) {
 			t.Errorf("got %v, want %v", got, want)
 		}
 	}
-	expectSample(nil)
+	expectSample(nil) // a route without requests is left out
 
 	// Each request takes 1000 µs. The 429 is the gateway's own, and 503 and 599 are errors.
 	route.Observe("GET", 200, time.Millisecond, "")
@@ -28,7 +28,7 @@ func TestSampleCountsRequestsSinceTheLastOne(t *testing.T) {
 	route.CountLimited()
 	route.Observe("BREW", 599, time.Millisecond, "")
 	expectSample(map[string]Counts{"/a": {Requests: 4, ClientErrors: 1, Limited: 1, Errors: 2, Micros: 4000}})
-	expectSample(nil)
+	expectSample(nil) // nothing is counted twice
 
 	// Of two more 429s, only the gateway's own counts as limited.
 	route.Observe("POST", 429, time.Millisecond, "")
@@ -37,7 +37,7 @@ func TestSampleCountsRequestsSinceTheLastOne(t *testing.T) {
 	expectSample(map[string]Counts{"/a": {Requests: 2, ClientErrors: 2, Limited: 1, Micros: 2000}})
 
 	// A route that is removed and added again starts at zero.
-	requests.Retain(nil)
+	requests.Retain(nil) // keeps no route
 	requests.Route("/a").Observe("GET", 200, time.Millisecond, "")
 	expectSample(map[string]Counts{"/a": {Requests: 1, Micros: 1000}})
 }
@@ -78,11 +78,11 @@ func TestSampleInterpolatesP99(t *testing.T) {
 	observe("/slow", 100, 1600*time.Millisecond)
 	expectP99(1600 * time.Millisecond)
 
-	// The last bucket ends at 10 minutes.
+	// The last bucket ends at 10 minutes, and a slower request is reported as that.
 	observe("/slow", 1, time.Hour)
 	expectP99(10 * time.Minute)
 
-	expectP99(0)
+	expectP99(0) // no request since the last sample
 }
 
 // This test is not parallel, because it counts allocations.

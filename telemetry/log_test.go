@@ -61,6 +61,7 @@ func TestAccessLogIsWrittenAtLevelInfo(t *testing.T) {
 	f("info", line)
 	f("warn", "")
 	f("error", "")
+	// The case does not matter, and "warning" means warn.
 	f("INFO", line)
 	f("Error", "")
 	f("WARNING", "")
@@ -161,6 +162,7 @@ func TestLogWriterBatches(t *testing.T) {
 			t.Errorf("got %d writes of %q, want one write of all lines", out.writes, out.text.String())
 		}
 
+		// Closing writes a line that is still waiting for its batch.
 		fmt.Fprintln(log, "last")
 		closeLog(t, log)
 		if got := out.text.String(); !strings.HasSuffix(got, "\nlast\n") {
@@ -179,6 +181,7 @@ func TestLogWriterNeverBlocksAndCountsDrops(t *testing.T) {
 		fmt.Fprintln(log, "first")
 		waitForFlush() // the output hangs with this line, and the buffer is empty again
 
+		// 15 lines do not fit. Their writes must still succeed at once.
 		for i := range capacity + 15 {
 			if n, err := fmt.Fprintf(log, "%d\n", i); n == 0 || err != nil {
 				t.Fatalf("line %d: got %d bytes and %v, want success", i, n, err)
@@ -193,6 +196,7 @@ func TestLogWriterNeverBlocksAndCountsDrops(t *testing.T) {
 			t.Errorf("%d lines written, want %d", got, want)
 		}
 
+		// A line after the close is dropped too.
 		fmt.Fprintln(log, "too late")
 		expectDroppedLines(t, log, 16)
 	})

@@ -83,7 +83,7 @@ func TestErrorsAreZeroBeforeTheFirst(t *testing.T) {
 
 	observeAndExpectErrors(200, "0")
 	observeAndExpectErrors(502, "1")
-	observeAndExpectErrors(404, "1")
+	observeAndExpectErrors(404, "1") // only a 5xx is an error
 }
 
 // The buckets are cumulative: a request of 3 ms counts in each one whose bound is at least that.
@@ -113,6 +113,7 @@ func TestRouteHasNoSeriesBeforeUse(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	requests := NewRequests(reg)
 
+	// Looking a route up, even twice, creates one route and no series.
 	if first, second := requests.Route("/a"), requests.Route("/a"); first != second {
 		t.Error("the same label gives two different routes")
 	}
@@ -191,6 +192,7 @@ func TestRetainIsSafeWhileRequestsAreCounted(t *testing.T) {
 
 func TestObserveDoesNotAllocate(t *testing.T) {
 	route := NewRequests(prometheus.NewRegistry()).Route("/a")
+	// The first request creates the series. That is the warm-up call of AllocsPerRun, which does not count.
 	if n := testing.AllocsPerRun(100, func() { route.Observe("GET", 200, time.Millisecond, "") }); n > 0 {
 		t.Errorf("%g allocations per request", n)
 	}
@@ -243,6 +245,7 @@ func TestDurationBucketsFitObjectives(t *testing.T) {
 		}
 	}
 
+	// Round numbers for objectives, from fast responses to streams of minutes.
 	for _, want := range []float64{.001, .01, .1, 120, 600} {
 		if !slices.Contains(bounds, want) {
 			t.Errorf("no bound at %g", want)
@@ -256,7 +259,7 @@ func TestScrapeNegotiatesTheFormatAndItsExemplars(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	route := NewRequests(reg).Route("/a")
 	route.Observe("GET", 200, 3*time.Millisecond, testTrace)
-	route.Observe("GET", 200, 30*time.Millisecond, "")
+	route.Observe("GET", 200, 30*time.Millisecond, "") // not traced, so without an exemplar
 
 	type testCase struct {
 		accept        string

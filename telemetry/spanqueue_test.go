@@ -34,9 +34,9 @@ func TestDeadCollector(t *testing.T) {
 	t.Setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "10") // ms; by default, the exporter retries each batch for ten seconds
 
 	var log bytes.Buffer
-	tracing := newLoggedTracing(t, "127.0.0.1:1", 1, zerolog.New(&log))
+	tracing := newLoggedTracing(t, "127.0.0.1:1", 1, zerolog.New(&log)) // 1 is the sample ratio
 
-	const requests = 2 * maxQueuedSpans
+	const requests = 2 * maxQueuedSpans // many batches; a span may also be dropped by the full queue
 	tracing.traceRequests(requests)
 	tracing.flushAndClose(t)
 
@@ -131,6 +131,7 @@ func TestFaultyCollectors(t *testing.T) {
 	f("no HTTP", testCase{collector: respondRaw("SSH-2.0-OpenSSH_9.6\r\n"), wantDropped: 10})
 	f("half an answer", testCase{collector: respondRaw("HTTP/1.1 200"), wantDropped: 10})
 	f("nothing", testCase{collector: respondRaw(""), wantDropped: 10})
+	// The status says that the collector has the spans, so its body does not matter.
 	f("status 200 with a garbled body", testCase{
 		collector:   respondRaw("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n\xff\xff\xff garbage"),
 		wantDropped: 0,
@@ -175,6 +176,7 @@ func TestNewCollectorGetsTheSpansOfOneThatHangs(t *testing.T) {
 	old.Start(headers{}, untrusted).End(SpanEnd{})
 	inProgress := old.Start(headers{}, untrusted)
 
+	// A reload names another collector, which must get the hanging batch and both other spans.
 	collector := newCollector(t)
 	configure(t, old.Traces, TraceConfig{Endpoint: collector.URL})
 	inProgress.End(SpanEnd{})
@@ -230,6 +232,7 @@ func TestChangingTheEndpointLeaksNothing(t *testing.T) {
 		}
 	}
 
+	// The first export starts the goroutines that may stay. Each of the 50 further endpoints could leak one.
 	reloadAndExport(0)
 	before := goleak.IgnoreCurrent()
 	for i := range 50 {

@@ -49,6 +49,7 @@ func TestCollectorGetsTheSpansOfARequest(t *testing.T) {
 	if len(spans) != 2 {
 		t.Fatalf("got %d spans, want 2", len(spans))
 	}
+	// Spans arrive in the order in which they ended.
 	upstream := spans[0]
 	server := spans[1]
 
@@ -230,6 +231,7 @@ func TestTraceContextOfTheCallerIsContinued(t *testing.T) {
 	f(testCase{ratio: 1})
 	f(testCase{ratio: 1, parent: sampledParent, wantTrace: testTrace, wantSampled: true})
 	f(testCase{ratio: 1, parent: unsampledParent, wantTrace: testTrace})
+	// These parents are invalid, the second for its trace ID of zeros, so a new trace starts.
 	f(testCase{ratio: 1, parent: "00-junk"})
 	f(testCase{ratio: 1, parent: "00-00000000000000000000000000000000-b7ad6b7169203331-01"})
 
@@ -265,6 +267,7 @@ func TestSampleRatioAppliesUnlessTheParentDecides(t *testing.T) {
 			wantSampled: byRatio,
 		},
 		{
+			// The gateway draws its own random number, so a caller gains nothing by choosing the ID.
 			name:        "a trace ID that the sampler of the SDK would always select",
 			parent:      always("00-00000000000000000000000000000001-b7ad6b7169203331-01"),
 			wantSampled: byRatio,
@@ -282,7 +285,8 @@ func TestSampleRatioAppliesUnlessTheParentDecides(t *testing.T) {
 				}
 			}
 
-			const tolerance = 200 // 7 standard deviations
+			// 7 standard deviations of 27 for byRatio. For the cases of all or none, it is only slack.
+			const tolerance = 200
 			if sampled < test.wantSampled-tolerance || sampled > test.wantSampled+tolerance {
 				t.Errorf("%d of %d requests are sampled, want about %d", sampled, requests, test.wantSampled)
 			}
@@ -316,7 +320,7 @@ func TestForcedFlagIsNotPassedOn(t *testing.T) {
 
 	f(testCase{random: 0.49, wantFlags: "01"})
 	f(testCase{random: 0.5, wantFlags: "00"})
-	f(testCase{random: 0.5, trusted: true, wantFlags: "01"})
+	f(testCase{random: 0.5, trusted: true, wantFlags: "01"}) // only a trusted caller can force it
 }
 
 // A step is slow from MinStepDuration on, which is 5 ms. Its last argument is the type of its error, if it has failed.

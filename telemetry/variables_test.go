@@ -59,7 +59,7 @@ func TestHostedCollector(t *testing.T) {
 				"OTEL_EXPORTER_OTLP_COMPRESSION=gzip",
 				"OTEL_SERVICE_NAME=edge",
 				"OTEL_RESOURCE_ATTRIBUTES=team=web,service.version=7",
-				"OTEL_TRACES_SAMPLER=always_on")
+				"OTEL_TRACES_SAMPLER=always_on") // by default, only 1 % of requests are sampled
 
 			if !strings.Contains(log, "parse headers") || strings.Contains(log, "malformed-secret") {
 				t.Errorf("got the log %s, want a warning about the malformed header that does not quote it", log)
@@ -149,7 +149,7 @@ func TestVariablesDecideWhatIsRecorded(t *testing.T) {
 	f(testCase{ratio: new(1.0), variables: []string{"OTEL_TRACES_SAMPLER=always_off"}, wantSpans: 1})
 	f(testCase{ratio: new(0.0), variables: []string{"OTEL_TRACES_SAMPLER=always_on"}, wantSpans: 0})
 
-	// Without one, the sampler decides.
+	// Without one, the sampler decides. Only a parentbased one follows the parent, here even an untrusted one.
 	f(testCase{parent: unsampledParent, variables: []string{"OTEL_TRACES_SAMPLER=always_on"}, wantSpans: 1})
 	f(testCase{parent: sampledParent, variables: []string{"OTEL_TRACES_SAMPLER=always_off"}, wantSpans: 0})
 	f(testCase{parent: sampledParent, variables: []string{"OTEL_TRACES_SAMPLER=parentbased_always_off"}, wantSpans: 1})
@@ -196,6 +196,7 @@ func TestEndpointVariableIsReadLikeTheKey(t *testing.T) {
 		})
 	}
 
+	// A name with neither a port nor a scheme is rejected.
 	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "collector")
 	_, err := NewTraces(Service{}, zerolog.Nop(), prometheus.NewRegistry()).Compile(TraceConfig{})
 	want := `OTEL_EXPORTER_OTLP_ENDPOINT must be host:port or an http(s) URL, got "collector"`

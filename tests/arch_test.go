@@ -34,7 +34,7 @@ func listPackages(t *testing.T) []goPackage {
 	if err != nil {
 		t.Fatalf("cannot list packages: %v", err)
 	}
-	if len(packages) < 8 {
+	if len(packages) < 8 { // an arbitrary minimum, so that no test passes on an empty list
 		t.Fatalf("go list found only %d packages", len(packages))
 	}
 	return packages
@@ -81,6 +81,7 @@ func TestBinaryLinksNoTestCode(t *testing.T) {
 	}
 
 	linked := strings.Fields(string(out))
+	// A control: with an empty or wrong list, the checks below would pass.
 	if !slices.Contains(linked, module+"/node") {
 		t.Fatal("cmd/gateway does not link node")
 	}
@@ -114,7 +115,7 @@ func TestPackageComments(t *testing.T) {
 			}
 		}
 
-		if len(p.GoFiles) > 0 && comments != 1 {
+		if len(p.GoFiles) > 0 && comments != 1 { // a package of only tests is exempt
 			t.Errorf("%s has %d package comments, want 1", p.ImportPath, comments)
 		}
 	}

@@ -20,6 +20,7 @@ func TestOtherStatusDoesNotReplaceAnExpiredResponse(t *testing.T) {
 				sendAndSettle(t, proxy, "GET /", "Accept-Language: de")
 				time.Sleep(time.Second)
 
+				// The attacker's odd language provokes the other status.
 				sendAndSettle(t, proxy, "GET /", "Accept-Language: xx",
 					upstreamSends(status, "Cache-Control: max-age=600"))
 				time.Sleep(3 * time.Minute) // the visitor's response expired two minutes ago
@@ -68,6 +69,7 @@ func TestNobodyMakesUsersCollapse(t *testing.T) {
 				proxy := newStaleIfErrorGateway(respondOK("Cache-Control: public, max-age=600", "Vary: Authorization"))
 				defer proxy.cache.Close()
 				delayUpstream(proxy, time.Second)
+				// The first response teaches the cache that responses vary on Authorization.
 				sendAndSettle(t, proxy, "GET /", "Authorization: first")
 				sendAndSettle(t, proxy, attack, upstreamSends("404 Not Found", "Cache-Control: public, max-age=5"))
 				time.Sleep(time.Minute) // the attacker's 404 expires, so the users must ask the upstream
@@ -88,6 +90,7 @@ func TestNobodyMakesUsersCollapse(t *testing.T) {
 	}
 
 	f("the attacker's variant matches the users' requests", "GET /\nAuthorization: wrong")
+	// The cache adds Origin to the Vary of these responses, so this variant matches none of the users' requests.
 	f("it is for another origin", "GET /\nAuthorization: wrong\nOrigin: https://evil.example")
 }
 
@@ -119,6 +122,7 @@ func TestOtherVaryDoesNotEndCollapsing(t *testing.T) {
 	visit := "GET /\nAccept-Language: de"
 	attack := "GET /\nUser-Agent: odd\n" +
 		upstreamSends("404 Not Found", "Cache-Control: max-age=5", "Vary: User-Agent")
+	// Neither response matches the three visitors, so one of them asks the upstream, and two wait for that.
 	f("visitor first", visit, attack)
 	f("attacker first", attack, visit)
 }

@@ -24,6 +24,7 @@ const maxStreams = 128
 // gzip, which beats identity.
 func TestNegotiate(t *testing.T) {
 	t.Parallel()
+	// Only gzip and zstd are supported, and must be named: "*" selects neither. An invalid q counts as 0.
 	cases := map[string]string{
 		"":                        "",
 		"br, deflate":             "",
@@ -70,6 +71,8 @@ func TestTagsAreRestored(t *testing.T) {
 		})
 	}
 
+	// The gateway has also made its tags weak, so the W/ goes with the suffix. Only one suffix is removed, and +br is
+	// not the gateway's.
 	f("If-Match", `"v1+gzip"`, `"v1"`)
 	f("If-None-Match", `W/"a", W/"b,c+zstd", "d+br", "e+gzip+gzip"`, `W/"a", "b,c", "d+br", "e+gzip"`)
 	f("If", `([W/"v1+gzip"])`, `(["v1"])`)
@@ -120,6 +123,7 @@ func TestWhatIsCompressed(t *testing.T) {
 	} {
 		f(testCase{status: 200, size: minSize, contentType: compressible, want: true})
 	}
+	// The first three are compressed already. Event streams and gRPC are exempt, although they can be text.
 	for _, other := range []string{
 		"image/png", "font/woff2", "application/epub+zip",
 		"text/event-stream; charset=utf-8", "application/grpc+json", "application/grpc-web-text",
@@ -176,6 +180,7 @@ func TestRowsThatArriveOneByOneShrink(t *testing.T) {
 	t.Parallel()
 	var rows []string
 	for i := range 5000 {
+		// The values are arbitrary. The prime 7919 only scatters the third column.
 		rows = append(rows, fmt.Sprintf("%d,user%d@example.com,%d,2026-01-%02d\n", i, i, i*7919%1000, 1+i%28))
 	}
 	for _, coding := range []string{codingGzip, codingZstd} {

@@ -22,10 +22,11 @@ func TestMessageLimit(t *testing.T) {
 		for range rand.IntN(10) {
 			size := rand.IntN(limit + 1)
 			stream = appendPrefix(stream, 0, uint32(size))
+			// If these bytes were mistaken for a prefix, they would be a huge size.
 			stream = append(stream, bytes.Repeat([]byte{0xff}, size)...)
 		}
-		stream = appendPrefix(stream, 1, limit+1+rand.Uint32N(1<<31))
-		rejectAt := len(stream) // as soon as the size is known
+		stream = appendPrefix(stream, 1, limit+1+rand.Uint32N(1<<31)) // the limit holds for compressed ones too
+		rejectAt := len(stream)                                       // as soon as the size is known
 		stream = append(stream, make([]byte, rand.IntN(100))...)
 
 		// It arrives in parts of 1 to 30 bytes.

@@ -50,6 +50,7 @@ func TestClientEndsFloods(t *testing.T) {
 		{name: "many PINGs", frame: ping, count: 5000, serverReads: true},
 		{name: "a few PINGs while the server is busy", frame: ping, count: 100},
 		{name: "a flood of PINGs", frame: ping, count: 250_000, serverReads: true, wantErr: "flood"},
+		// The 401st SETTINGS is a flood long before the answers, of 9 bytes each, reach 32 KiB.
 		{name: "a flood that is not read", frame: settings, count: 500, wantErr: "flood"},
 		{name: "a flood of SETTINGS", frame: settings, count: 500, serverReads: true, wantErr: "flood"},
 		{name: "a flood of empty DATA", frame: emptyData, count: 250_000, serverReads: true, wantErr: "flood"},
@@ -167,7 +168,7 @@ func TestClientQueuesFewHeadersForAServerThatDoesNotRead(t *testing.T) {
 		const requestBytes = 15_000
 		noContent := headerBlockOf(":status", "204")
 		queued := 0
-		for id := uint32(3); queued < 10<<20; id += 2 {
+		for id := uint32(3); queued < 10<<20; id += 2 { // 10 MiB only ends the loop if there is no limit
 			path := "/" + strings.Repeat("~", requestBytes) // HPACK cannot compress it
 			stream := openStream(client, newRequest("GET", path))
 			if stream == nil {
@@ -185,7 +186,8 @@ func TestClientQueuesFewHeadersForAServerThatDoesNotRead(t *testing.T) {
 			stream.Close()
 		}
 
-		if queued < 100<<10 || queued > 300<<10 { // around maxUnsentHeaders, which is 256 KiB
+		// The 18th request crosses maxUnsentHeaders (256 KiB), which makes 270,000 bytes. Both bounds are slack.
+		if queued < 100<<10 || queued > 300<<10 {
 			t.Errorf("the connection has taken %d bytes of headers, want about 256 KiB", queued)
 		}
 		if !client.HasEnded() {
@@ -220,6 +222,7 @@ func TestClientKeepsNoHugeHeader(t *testing.T) {
 					t.Fatal(err)
 				}
 				synctest.Wait()
+				// While the stream is open, the connection stays usable, but has already dropped its list of fields.
 				if client.HasEnded() {
 					t.Error("the connection accepts no further requests, although it is not idle")
 				}
@@ -258,6 +261,7 @@ func TestClientStopsCollectingFieldsAboveTheLimit(t *testing.T) {
 			t.Errorf("the client holds %d fields, want %d", got, want)
 		}
 
+		// When the block ends, the response fails.
 		_, _ = io.WriteString(server, wire(rawFrame{kind: frameContinuation, flags: flagEndHeaders, stream: 1}))
 		if err := stream.ReadNextHeader(new(fasthttp.ResponseHeader)); !errors.Is(err, header.ErrTooManyFields) {
 			t.Errorf("got %v, want %v", err, header.ErrTooManyFields)

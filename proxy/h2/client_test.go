@@ -70,7 +70,7 @@ func TestClientExchangesHeadersBodiesAndTrailersWithAStandardServer(t *testing.T
 		w.Header().Set("Got-X-A", strings.Join(r.Header["X-A"], " and "))
 		w.Header().Set("Got-Connection", r.Header.Get("Connection"))
 		w.Header().Set("Trailer", "Sum")
-		w.WriteHeader(http.StatusEarlyHints)
+		w.WriteHeader(http.StatusEarlyHints) // roundTrip must skip this interim response
 		w.WriteHeader(http.StatusCreated)
 		_, _ = io.Copy(w, r.Body)
 		w.Header().Set("Sum", "42")
@@ -102,6 +102,7 @@ func TestClientExchangesHeadersBodiesAndTrailersWithAStandardServer(t *testing.T
 		}
 	}
 
+	// The connection also carries a request and a response that have no body.
 	if header, body := roundTrip(t, client, newRequest("HEAD", "/")); header.StatusCode() != 201 || body != "" {
 		t.Errorf("HEAD: got %d with the body %q, want 201 without one", header.StatusCode(), body)
 	}
@@ -302,8 +303,8 @@ func FuzzClient(f *testing.F) {
 		rawFrame{kind: frameHeaders, flags: flagEndHeaders | flagEndStream, stream: 1, payload: trailers},
 	)))
 	f.Add([]byte(wire(
-		rawFrame{kind: frameGoAway, payload: "\x00\x00\x00\x00\x00\x00\x00\x00"},
-		rawFrame{kind: frameReset, stream: 1, payload: "\x00\x00\x00\x07"},
+		rawFrame{kind: frameGoAway, payload: "\x00\x00\x00\x00\x00\x00\x00\x00"}, // no stream was processed
+		rawFrame{kind: frameReset, stream: 1, payload: "\x00\x00\x00\x07"},       // REFUSED_STREAM
 	)))
 
 	f.Fuzz(func(_ *testing.T, frames []byte) {
@@ -338,12 +339,12 @@ func TestLateIdleTimeoutSparesAStream(t *testing.T) {
 		client := NewClient(clientEnd, testLimits)
 		stream := openStream(client, newRequest("GET", "/"))
 		defer stream.Close()
-		client.Close()
+		client.Close() // only to further requests
 		synctest.Wait()
 
 		_ = clientEnd.SetReadDeadline(time.Now()) // the reader sees this as its idle timeout
 
-		// The server never responds, so the stream must end with its own deadline.
+		// The server never responds, so only this deadline ends the wait. The connection must not end first.
 		stream.SetHeaderDeadline(time.Now().Add(time.Second))
 		if err := stream.ReadHeader(new(fasthttp.ResponseHeader)); errors.Is(err, ErrConnectionEnded) {
 			t.Errorf("got %v, want the stream to wait for its response", err)
@@ -390,7 +391,8 @@ func TestClosedClientSendsGoAwayAfterItsLastStream(t *testing.T) {
 	})
 }
 
-// Bytes beyond content-length are not part of the body. Forwarding them would violate the protocol.
+// Bytes beyond content-length are not part of the body. Forwarding them would violate the protocol, so the frame that
+// exceeds the length is rejected as a whole.
 func TestBodyEndsAtItsDeclaredLength(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -420,7 +422,7 @@ func TestFailedWriteEndsTheConnection(t *testing.T) {
 		defer server.Close()
 		client := NewClient(clientEnd, testLimits)
 
-		// The server does not read, so the write of the request times out.
+		// The server begins properly with its SETTINGS. But it does not read, so the write of the request times out.
 		stream := openStream(client, newRequest("GET", "/"))
 		defer stream.Close()
 		if err := http2.NewFramer(server, nil).WriteSettings(); err != nil {

@@ -170,7 +170,8 @@ func TestTrailersAfterManyResetsDoNotCloseTheConnectionOfAProxy(t *testing.T) {
 			proxy.expect(stream, "200", "NO_ERROR")
 		}
 
-		// The trailers of the very first request arrive, followed by a request of somebody else.
+		// The trailers of the very first request arrive, followed by a request of somebody else. The pipe has no
+		// buffer, so the test reads in the background.
 		event := make(chan string, 1)
 		bystandersStream := proxy.nextStream
 		go func() { event <- proxy.nextEvent(bystandersStream) }()
@@ -188,7 +189,7 @@ func TestProtocolErrorEndsConnectionOfProxy(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		proxy := dialAsProxy(t)
-		proxy.expectStatus(bystander, "200")
+		proxy.expectStatus(bystander, "200") // from its first request on, the connection counts as a proxy's
 
 		proxy.must(proxy.WriteWindowUpdate(0, maxWindow)) // overflows the window of the connection
 
@@ -203,8 +204,9 @@ func TestDownloadIsNoFlood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		proxy := dialAsProxy(t)
 		event := make(chan string, 1)
-		go func() { event <- proxy.nextEvent(1) }()
+		go func() { event <- proxy.nextEvent(1) }() // the status of the request below, or an earlier GOAWAY
 
+		// Each small update would cost pingGlitches, a hundredth of a glitch.
 		const updates = 1.1 * maxGlitches / pingGlitches // 10 % more than would be a flood if they were smaller
 		for range int(updates) {
 			proxy.must(proxy.WriteWindowUpdate(0, minWindowUpdate))
@@ -228,6 +230,7 @@ func TestMemoryForClientsBehindProxyIsBounded(t *testing.T) {
 	t.Parallel()
 	proxy := &serverConn{conn: &conn{}, server: &Server{}}
 
+	// Three times as many clients as the table holds.
 	for i := range 3 * maxProxiedClients {
 		_ = guardOfClient(proxy, i).add(resetGlitches) // a client with a glitch is worth remembering
 

@@ -69,7 +69,7 @@ func TestStreamDoesNotKeepABodyThatWasRead(t *testing.T) {
 			// Each stream receives one full frame, and all of it is read.
 			got := keptBytes(func() any {
 				stream := conn.newStream(1)
-				stream.remaining = contentLength
+				stream.remaining = contentLength                    // as if the header had declared it
 				_ = stream.receive(&frame{payload: data}, maxFrame) // after an error, nothing can be read
 				_ = stream.SetReadDeadline(time.Now().Add(time.Minute))
 				if _, err := io.ReadFull(&stream, data); err != nil {
@@ -92,5 +92,5 @@ func TestStreamDoesNotKeepABodyThatWasRead(t *testing.T) {
 
 	f("known length", maxFrame)
 	f("unknown length", unknownLength)
-	f("unfinished", 2*maxFrame)
+	f("unfinished", 2*maxFrame) // only the first half has arrived
 }

@@ -24,6 +24,7 @@ func TestLargeResponsesReuseBuffers(t *testing.T) {
 	}
 	runtime.ReadMemStats(&after)
 
+	// Without reuse, each response would allocate its 64 KiB. The bound of a frame, 16 KiB, is slack.
 	if got := (after.TotalAlloc - before.TotalAlloc) / responses; got > maxFrame {
 		t.Errorf("a response allocates %d bytes, want less than a frame", got)
 	}

@@ -75,7 +75,7 @@ func TestResetBeforeTrailers(t *testing.T) {
 func TestLargeTrailersWaitForClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const requests = maxStreams - 1
+		const requests = maxStreams - 1 // leaves a stream for the last request
 		released := make(chan struct{})
 		server := newServer(func(_ *Stream, ctx *fasthttp.RequestCtx) {
 			setTrailer := onRead(func() {

@@ -171,6 +171,7 @@ func TestStandardClientUnderstandsEachKindOfResponse(t *testing.T) {
 
 	f("GET", "/trailers", response{status: 200, body: "body", contentLength: unknownLength, trailer: "4"})
 	f("GET", "/204", response{status: 204})
+	// The server removes the length from a 304, because Go's client would expect a body.
 	f("GET", "/304", response{status: 304})
 	f("GET", "/length", response{status: 200, body: "body", contentLength: 4})
 	f("HEAD", "/length", response{status: 200, contentLength: 4})
@@ -201,6 +202,7 @@ func TestCanceledRequestAbortsOnlyItsHandler(t *testing.T) {
 	}
 
 	testutil.Receive(t, "the abort of the handler", aborted)
+	// The server still serves the same client.
 	if resp, err := client.Get(url); err != nil || resp.Body.Close() != nil {
 		t.Errorf("the next request: %v", err)
 	}
@@ -255,7 +257,8 @@ func TestIdleTimeoutBeginsWithTheLastRequest(t *testing.T) {
 		conn.get(1, "/")
 		conn.expect(1, "200")
 
-		// The PINGs go on for 1.5 timeouts. If they counted, the connection would last for 2.5.
+		// The PINGs go on for 1.5 timeouts. If they counted, the connection would last for 2.5. The loop itself takes
+		// 1.75, so the bound of 2 lies between the two.
 		idleSince := time.Now()
 		discardInput(conn)
 		for range 7 {
@@ -291,7 +294,7 @@ func TestCloseIdleClosesTheConnectionThatHasBeenIdleLongest(t *testing.T) {
 		}{
 			{wantClosed: true, wantOpen: []int{1, 2, 3}},
 			{expiresBefore: time.Now().Add(testLimits.IdleTimeout), wantClosed: true, wantOpen: []int{2, 3}},
-			{expiresBefore: time.Now(), wantClosed: false, wantOpen: []int{2, 3}},
+			{expiresBefore: time.Now(), wantClosed: false, wantOpen: []int{2, 3}}, // none has expired yet
 			{wantClosed: true, wantOpen: []int{3}},
 			{wantClosed: true},
 			{wantClosed: false}, // none is left
@@ -358,6 +361,7 @@ func TestMalformedRequestsNeverReachAHandler(t *testing.T) {
 	f("200", fieldsOf("GET", "/", "host", "A"))
 
 	const malformed = "PROTOCOL_ERROR"
+	// Host contradicts :authority, or a value or a name is invalid. HTTP/2 has names only in lower case.
 	f(malformed, fieldsOf("GET", "/", "host", "b"))
 	f(malformed, fieldsOf("GET", "/", "x-a", "b\r\nx-c: d"))
 	f(malformed, fieldsOf("GET", "/", "x-a", "b\x00"))
@@ -366,10 +370,12 @@ func TestMalformedRequestsNeverReachAHandler(t *testing.T) {
 	f(malformed, fieldsOf("GET", "/", "x-a:", "b"))
 	f(malformed, fieldsOf("GET", "/", "X-A", "b"))
 	f(malformed, fieldsOf("GET", "/", "", "b"))
+	// HTTP/2 forbids the fields of an HTTP/1.1 connection, except for "te: trailers".
 	f(malformed, fieldsOf("GET", "/", "connection", "x-a"))
 	f(malformed, fieldsOf("GET", "/", "transfer-encoding", "chunked"))
 	f(malformed, fieldsOf("GET", "/", "upgrade", "websocket"))
 	f(malformed, fieldsOf("GET", "/", "te", "gzip"))
+	// The length is not that of the body, or is not only digits.
 	f(malformed, fieldsOf("GET", "/", "content-length", "5"))
 	f(malformed, fieldsOf("GET", "/", "content-length", "-1"))
 	f(malformed, fieldsOf("GET", "/", "content-length", "+0"))
@@ -384,6 +390,7 @@ func TestMalformedRequestsNeverReachAHandler(t *testing.T) {
 	f(malformed, []string{":method", "GET", ":scheme", "http", ":authority", "a b", ":path", "/"})
 	f(malformed, []string{":method", "GET", ":scheme", "ftp", ":authority", "a", ":path", "/"})
 
+	// Handlers have seen only valid GETs of /, into which no line was smuggled.
 	const maxLines = 5 // the request line, Host, X-A, TE and the empty line
 	for key := range handled.Range {
 		header := key.(string)
@@ -475,7 +482,7 @@ func TestLargeResponseHeadersWaitForClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		// All handlers respond at the same moment.
-		const requests = maxStreams - 1
+		const requests = maxStreams - 1 // leaves a stream for the last request
 		var arrived sync.WaitGroup
 		arrived.Add(requests)
 		server := newServer(func(_ *Stream, ctx *fasthttp.RequestCtx) {
@@ -490,7 +497,8 @@ func TestLargeResponseHeadersWaitForClient(t *testing.T) {
 			conn.get(2*i+1, "/large")
 		}
 
-		// The client reads nothing yet. After each frame, the server checks for a client that does not read.
+		// The client reads nothing yet. After each frame, the server checks for a client that does not read. The PINGs
+		// trigger that check, and their number is arbitrary.
 		for range 20 {
 			synctest.Wait()
 			conn.must(conn.ping()) // fails if the server has closed the connection
@@ -531,7 +539,7 @@ func TestFloodClosesTheConnectionAndStartsFewHandlers(t *testing.T) {
 	t.Parallel()
 	const (
 		maxRounds   = 500_000 // the cheapest frame, a PING, fills the bucket after 200,000
-		maxHandlers = 10_000  // resets fill it after 2,000
+		maxHandlers = 10_000  // resets fill it after 2,000; the rest of both bounds is slack
 	)
 	f := func(name string, sendRound func(conn *rawConn, round uint32) error) {
 		t.Run(name, func(t *testing.T) {
@@ -540,7 +548,7 @@ func TestFloodClosesTheConnectionAndStartsFewHandlers(t *testing.T) {
 				var handlers atomic.Int64
 				conn := dialPipe(t, newServer(func(*Stream, *fasthttp.RequestCtx) {
 					handlers.Add(1)
-					time.Sleep(10 * time.Millisecond)
+					time.Sleep(10 * time.Millisecond) // on the fake clock, this outlasts the flood
 				}))
 				const unusedStream = 1 << 30 // its only event is the end of the connection
 				end := make(chan string, 1)
@@ -608,12 +616,12 @@ func FuzzServer(f *testing.F) {
 	padded := "\x01\x00\x00\x00\x03\x10" + post + "\x00" // one byte of padding, and a dependency on stream 3
 	f.Add([]byte(wire(
 		rawFrame{kind: frameHeaders, flags: flagEndHeaders | flagPadded | flagPriority, stream: 1, payload: padded},
-		rawFrame{kind: frameReset, stream: 1, payload: "\x00\x00\x00\x08"},
+		rawFrame{kind: frameReset, stream: 1, payload: "\x00\x00\x00\x08"}, // CANCEL
 	)))
 	f.Add([]byte(wire(
-		rawFrame{kind: frameSettings, payload: "\x00\x04\x00\x00\x00\x01"},
+		rawFrame{kind: frameSettings, payload: "\x00\x04\x00\x00\x00\x01"}, // an initial window of 1 byte
 		rawFrame{kind: framePing, payload: "12345678"},
-		rawFrame{kind: frameWindowUpdate, payload: "\x00\x00\x10\x00"},
+		rawFrame{kind: frameWindowUpdate, payload: "\x00\x00\x10\x00"}, // by 4 KiB
 	)))
 
 	f.Fuzz(func(_ *testing.T, frames []byte) {
@@ -675,6 +683,7 @@ func TestMaxStreamsCountsAllConnections(t *testing.T) {
 		second.get(1, "/")
 		second.expect(1, "REFUSED_STREAM")
 
+		// When that request has ended, the stream is free for the second connection.
 		close(released)
 		first.expect(1, "200")
 		synctest.Wait()

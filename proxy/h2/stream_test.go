@@ -147,7 +147,7 @@ func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 				const noWindow = 0
 				streams := []*stream{addResponse(conn, 1, noWindow)}
 				for i := range uint32(50) {
-					streams = append(streams, addResponse(conn, 2*i+3, ampleWindow))
+					streams = append(streams, addResponse(conn, 2*i+3, ampleWindow)) // the odd IDs from 3 on
 				}
 
 				errs := make([]error, len(streams))
@@ -183,11 +183,13 @@ func TestOtherStreamsDoNotExtendEveryWait(t *testing.T) {
 		otherSends func(other *stream)
 	}{
 		{
+			// A response waits, but the other stream sends no body bytes.
 			name:       "a response without a body",
 			isResponse: true,
 			otherSends: func(other *stream) { _ = other.send(nil, moreFollows, timeout) },
 		},
 		{
+			// The other stream gets one byte of window and sends it, but the waiting one is a request.
 			name: "the request of another client",
 			otherSends: func(other *stream) {
 				other.conn.mu.Lock()
@@ -266,6 +268,7 @@ func TestSlowClientsShareFewLargeBuffers(t *testing.T) {
 			conn := newSendingConn(link)
 			for _, id := range []uint32{1, 3} {
 				stream := newSendingStream(conn, id, ampleWindow)
+				// A connection that knows of several streams writes in the background.
 				conn.streams[id] = stream
 				go func() { _ = stream.send(body, moreFollows, time.Minute) }() // the test checks what arrives
 				synctest.Wait()
@@ -274,7 +277,7 @@ func TestSlowClientsShareFewLargeBuffers(t *testing.T) {
 			clients = append(clients, client)
 		}
 
-		// The last connection makes do with one small buffer, and still delivers both bodies.
+		// No large buffer is left for the last connection. It makes do with a small one, and delivers both bodies.
 		if last := conns[199].buffers; last.queued != nil || len(*last.writing) != smallOutputs.Size {
 			t.Error("the last connection has more than one small buffer")
 		}
@@ -384,6 +387,7 @@ func TestStreamThatTimesOutWakesTheNext(t *testing.T) {
 			t.Errorf("the first stream: got %v, want a timeout", err)
 		}
 
+		// The output gets room while the second stream waits.
 		time.AfterFunc(time.Second, func() { _ = conn.flush() })
 		if err := second.send([]byte("x"), moreFollows, time.Minute); err != nil {
 			t.Errorf("the second stream: %v", err)
@@ -411,6 +415,7 @@ func TestResponseNeedsAMinimumRate(t *testing.T) {
 
 		wantCutOffAfter time.Duration // 0 if the client gets the whole response
 	}{
+		// Single bytes earn next to nothing, so the initial credit is all that this client gets.
 		{name: "a trickle", grantBytes: 1, every: 2 * time.Second, wantCutOffAfter: timeout},
 		// This client receives 25,000 bytes in each timeout, and 16 KiB would do.
 		{name: "40 kbit per second", grantBytes: 5000, every: time.Second},

@@ -70,9 +70,11 @@ func TestProtocolViolationsGetTheErrorOfTheRFC(t *testing.T) {
 	f("ENABLE_PUSH of 2", "GOAWAY PROTOCOL_ERROR", rawFrame{kind: frameSettings, payload: "\x00\x02\x00\x00\x00\x02"})
 	f("a window of 4 GiB", "GOAWAY FLOW_CONTROL_ERROR",
 		rawFrame{kind: frameSettings, payload: initialWindowID + "\xff\xff\xff\xff"})
+	// The new initial window is the largest one, and stream 1 has already been granted one byte more.
 	f("a window that becomes too large", "GOAWAY FLOW_CONTROL_ERROR",
 		rawFrame{kind: frameWindowUpdate, stream: 1, payload: "\x00\x00\x00\x01"},
 		rawFrame{kind: frameSettings, payload: initialWindowID + twoGiB})
+	// MAX_FRAME_SIZE must be at least 16 KiB.
 	f("frames of 1 byte", "GOAWAY PROTOCOL_ERROR",
 		rawFrame{kind: frameSettings, payload: maxFrameSizeID + "\x00\x00\x00\x01"})
 
@@ -93,6 +95,7 @@ func TestProtocolViolationsGetTheErrorOfTheRFC(t *testing.T) {
 	f("WINDOW_UPDATE by 2 GiB of a stream", "FLOW_CONTROL_ERROR",
 		rawFrame{kind: frameWindowUpdate, stream: 1, payload: twoGiB})
 
+	// A priority is the stream to depend on, in four bytes, and a weight.
 	f("PRIORITY without a stream", "GOAWAY PROTOCOL_ERROR",
 		rawFrame{kind: framePriority, payload: "\x00\x00\x00\x03\x10"})
 	f("PRIORITY of 3 bytes", "FRAME_SIZE_ERROR", rawFrame{kind: framePriority, stream: 1, payload: "abc"})
@@ -108,6 +111,7 @@ func TestProtocolViolationsGetTheErrorOfTheRFC(t *testing.T) {
 	f("DATA after the end", "STREAM_CLOSED",
 		rawFrame{kind: frameData, flags: flagEndStream, stream: 1, payload: "abc"},
 		rawFrame{kind: frameData, stream: 1, payload: "abc"})
+	// The first byte of a padded frame is the length of its padding.
 	f("more padding than DATA", "GOAWAY PROTOCOL_ERROR",
 		rawFrame{kind: frameData, flags: flagPadded, stream: 1, payload: "\x09abc"})
 
@@ -132,6 +136,7 @@ func TestProtocolViolationsGetTheErrorOfTheRFC(t *testing.T) {
 	f("PING between HEADERS and CONTINUATION", "GOAWAY PROTOCOL_ERROR",
 		rawFrame{kind: frameHeaders, stream: 3, payload: "\x82"},
 		rawFrame{kind: framePing, payload: "12345678"})
+	// In HPACK, the first is an index far beyond the table, and the second a name of five bytes that ends after two.
 	f("an unknown field", "GOAWAY COMPRESSION_ERROR",
 		rawFrame{kind: frameHeaders, flags: flagEndHeaders, stream: 3, payload: "\xff\xff\x03"})
 	f("half a field", "GOAWAY COMPRESSION_ERROR",

@@ -43,7 +43,7 @@ func TestWindowCountsUntilTheRequestIsCleanedUp(t *testing.T) {
 			t.Error("the window is not counted during the cleanup")
 		}
 
-		time.Sleep(2 * time.Minute)
+		time.Sleep(2 * time.Minute) // the cleanup takes one
 		if got := limits.Windows.Used(); got != 0 {
 			t.Errorf("the window counts %d bytes after the cleanup, want none", got)
 		}

@@ -80,7 +80,7 @@ func upload(t *testing.T, client *Client, body []byte) *ClientStream {
 }
 
 // With the initial window of 64 KiB, a body of 8 MiB would need 128 round trips. The exact number with a growing window
-// depends on goroutine scheduling.
+// depends on goroutine scheduling, so the bound of 10 is slack.
 func TestLargeBodiesNeedFewRoundTrips(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -114,6 +114,7 @@ func TestLargeBodiesNeedFewRoundTrips(t *testing.T) {
 			t.Errorf("the download took %v, want at most %v", took, maxTime)
 		}
 
+		// The grown windows return to the budget.
 		stream.Close()
 		client.Close()
 		time.Sleep(time.Second) // until both sides have closed the connection
@@ -141,7 +142,7 @@ func TestWindowOfAnUnreadBodyDoesNotGrow(t *testing.T) {
 	stream.Client = netip.MustParseAddr(attacker)
 	stream.wasEmptied = false // its reader has not kept up
 
-	for range 5 {
+	for range 5 { // two steps would take a reader that keeps up to the maximum
 		stream.growWindow()
 	}
 
@@ -169,6 +170,7 @@ func TestOneClientGetsAQuarterOfTheMemoryForWindows(t *testing.T) {
 		t.Errorf("the window of another client is %d, want %d", other.window, maxStreamWindow)
 	}
 
+	// Streams that end return all that they have reserved.
 	for _, stream := range append(streams, other) {
 		stream.releaseWindow()
 	}
@@ -190,8 +192,9 @@ func (slowWriter) Write(p []byte) (int, error) {
 // WINDOW_UPDATE.
 func TestWindowGrowsWithReadsOfAnySize(t *testing.T) {
 	t.Parallel()
-	const maxTime = 6 * roundTripTime
+	const maxTime = 6 * roundTripTime // not derived: any bound far below 32 shows that the window has grown
 
+	// The sizes reach beyond half a window, 32 KiB, after which a WINDOW_UPDATE is sent.
 	for readSize := 1 << 10; readSize <= 40<<10; readSize += 1 << 10 {
 		synctest.Test(t, func(t *testing.T) {
 			limits := limitsWithGrowingWindows()

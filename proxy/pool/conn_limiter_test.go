@@ -51,6 +51,7 @@ func TestConnLimiterServesInOrder(t *testing.T) {
 			t.Errorf("got %v, want the queue to be full", err)
 		}
 
+		// Both connections are released, and each goes straight to a waiting request. So two stay in use.
 		for range 2 {
 			limiter.Release(anyClient)
 			synctest.Wait()
@@ -84,6 +85,7 @@ func TestRequestLeavesTheQueueWhenItsTimeIsUp(t *testing.T) {
 		checkTimesOut(t.Context(), noWait, 0)
 		checkTimesOut(t.Context(), time.Second, time.Second)
 
+		// The end of the context also ends the wait, although the request has an hour left.
 		endsInASecond, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		checkTimesOut(endsInASecond, time.Hour, time.Second)

@@ -21,7 +21,7 @@ func TestLocalhostHasBothFamilies(t *testing.T) {
 	t.Parallel()
 	ips, err := resolveHost(t.Context(), "localhost")
 	const preferIPv6 = false
-	used, others := splitFamilies(ips, preferIPv6)
+	used, others := splitFamilies(ips, preferIPv6) // the preferred family, IPv4, and the other one
 
 	if err != nil || len(used) == 0 || !slices.Contains(others, netip.IPv6Loopback()) {
 		t.Errorf("got %v, %v, want 127.0.0.1 and ::1", ips, err)

@@ -13,14 +13,14 @@ func TestRetryBudgetRefills(t *testing.T) {
 	spendAllAndExpect := func(want int) {
 		t.Helper()
 		got := 0
-		for got < 1000 && budget.TryWithdraw(now) {
+		for got < 1000 && budget.TryWithdraw(now) { // 1000 only ends the loop if the budget has no limit
 			got++
 		}
 		if got != want {
 			t.Errorf("the budget allows %d retries, want %d", got, want)
 		}
 	}
-	spendAllAndExpect(10)
+	spendAllAndExpect(10) // it starts full
 
 	for range 100 {
 		budget.Deposit(0.2) // each request adds a fifth of a retry
@@ -35,7 +35,7 @@ func TestRetryBudgetRefills(t *testing.T) {
 	now = now.Add(2500 * time.Millisecond)
 	spendAllAndExpect(3) // of 0.8 + 2.5
 
-	now = now.Add(5 * 365 * 24 * time.Hour)
+	now = now.Add(5 * 365 * 24 * time.Hour) // however long it rests, it holds only 10
 	spendAllAndExpect(10)
 
 	now = now.Add(-time.Hour) // setting the clock back does not refill it

@@ -34,7 +34,7 @@ func TestConditionMatches(t *testing.T) {
 }
 
 // The condition is service="w s". It holds for every query in which some server could find that parameter: in any case,
-// escaped, repeated, or after a semicolon.
+// escaped, repeated, next to a semicolon, or with punctuation in its name, which some servers ignore.
 func TestConditionMatchesQuery(t *testing.T) {
 	t.Parallel()
 	for query, want := range map[string]bool{

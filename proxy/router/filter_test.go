@@ -53,6 +53,7 @@ func TestSegmentPatternsInAnyOrder(t *testing.T) {
 		for _, path := range slices.Sorted(maps.Keys(cases)) {
 			t.Run(testutil.CaseName(order, path), func(t *testing.T) {
 				want := cases[path]
+				// A route for GET also takes HEAD.
 				if got, err := router.Match("HEAD", "", path); err != nil || patterns[got] != want {
 					t.Errorf("%s: got route %d of %q and %v, want %s", path, got, patterns, err, want)
 				}
@@ -90,12 +91,14 @@ func TestTiesOfSegmentPatterns(t *testing.T) {
 	f(path("/a*"), path("/*bc"), "")
 	f(path("/a*/x"), path("/*b/y"), "")
 	f(path("/a*"), path("/*b/y"), "")
+	// In the first of these, the literal x decides before the patterns tie. In the second, the tie is within one route.
 	f(path("/x/a*"), path("/:id/*b"), "")
 	f(path("/a*", "/*b"), path("/c/d"), "")
 
 	// The patterns tie, so it depends on their methods and hosts.
 	f(Match{Paths: paths("/a*"), Methods: []string{"GET"}}, Match{Paths: paths("/*b"), Methods: []string{"PUT"}}, "")
 	f(Match{Paths: paths("/a*"), Methods: []string{"GET"}}, path("/*b"), "because both match")
+	// A route with a host beats one without. Hosts ignore case, so h and H tie.
 	f(Match{Paths: paths("/a*"), Hosts: []string{"h"}}, path("/*b"), "")
 	f(Match{Paths: paths("/a*"), Hosts: []string{"h"}}, Match{Paths: paths("/*b"), Hosts: []string{"H"}},
 		"because both match")
@@ -105,17 +108,18 @@ func TestTiesOfSegmentPatterns(t *testing.T) {
 func TestPatternsOfOtherProxiesGetAdvice(t *testing.T) {
 	t.Parallel()
 	cases := map[string]error{
-		"/users/{id}":       errBraces,
-		"/api/**":           errStars,
-		"/a*b*":             errStars,
-		`/:id(\d+)`:         errParameter,
-		"/%4*":              errNotCanonical,
-		"/api/(.*)":         errRegexp,
-		"/api/.*":           errRegexp,
-		"^/api":             errRegexp,
-		"~/api":             errRegexp,
-		"/(a|b)":            errRegexp,
-		"/[0-9]+":           errRegexp,
+		"/users/{id}": errBraces,
+		"/api/**":     errStars,
+		"/a*b*":       errStars,
+		`/:id(\d+)`:   errParameter,
+		"/%4*":        errNotCanonical,
+		"/api/(.*)":   errRegexp,
+		"/api/.*":     errRegexp,
+		"^/api":       errRegexp,
+		"~/api":       errRegexp,
+		"/(a|b)":      errRegexp,
+		"/[0-9]+":     errRegexp,
+		// These only resemble regular expressions, and are valid.
 		"/px.api.*/*":       nil,
 		"/~ann/Products(1)": nil,
 	}
@@ -140,7 +144,8 @@ func TestLenientRouterKnowsSegmentPatterns(t *testing.T) {
 		{Paths: paths("/nodes/*:stop")},
 		{Paths: paths("/files/*.css")},
 		{Paths: paths("/Users(*)")},
-		// Neither of these may make the check respect the case or the last slash.
+		// Two routes that differ only in case or the last slash would make the check respect that. These must not: the
+		// first is one route, and the other two differ in more than their case.
 		{Paths: paths("/both", "/both/", "/BOTH")},
 		{Paths: paths("/t/Ab*")},
 		{Paths: paths("/t/a*b")},
@@ -149,26 +154,29 @@ func TestLenientRouterKnowsSegmentPatterns(t *testing.T) {
 	lenient := NewLenient(routes)
 
 	wantAmbiguous := map[string]bool{
-		"/EYJx":              true,
-		"/eyJx/":             true,
-		"//eyJx":             true,
-		"/api/1;x/store":     true,
-		"/api/%2531/store":   true,
-		"/API/1":             true,
-		"/nodes/1%3Astop":    true,
-		"/nodes/1:STOP":      true,
-		"/nodes/1:stop;x":    true,
+		"/EYJx":            true,
+		"/eyJx/":           true,
+		"//eyJx":           true,
+		"/api/1;x/store":   true,
+		"/api/%2531/store": true,
+		"/API/1":           true,
+		"/nodes/1%3Astop":  true,
+		"/nodes/1:STOP":    true,
+		"/nodes/1:stop;x":  true,
+		// These two match /files/*.css, but can be read as /files/secret and /files/a/b.css, which do not.
 		"/files/secret;.css": true,
 		"/files/a%2Fb.css":   true,
-		"/Users%281%29":      true,
-		"/Users(1%29":        true,
-		"/Users(%271%27)":    false,
-		"/eyJX":              false,
-		"/api/1/X":           false,
-		"/api/x1":            false,
-		"/nodes/A:stop":      false,
-		"/files/A%20b.css":   false,
-		"/both/":             false,
+		// Decoded, these two match /Users(*).
+		"/Users%281%29": true,
+		"/Users(1%29":   true,
+		// Every reading of these stays within the route that they match.
+		"/Users(%271%27)":  false,
+		"/eyJX":            false,
+		"/api/1/X":         false,
+		"/api/x1":          false,
+		"/nodes/A:stop":    false,
+		"/files/A%20b.css": false,
+		"/both/":           false,
 	}
 	for _, path := range slices.Sorted(maps.Keys(wantAmbiguous)) {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {

@@ -42,6 +42,7 @@ func TestLenientRouter(t *testing.T) {
 
 			got := none
 			ambiguous := isAmbiguous(lenient, path, func(miss NearMiss) bool {
+				// Routes such as /moved and /moved/* count as one location, so a reading as the other is harmless.
 				isSame := miss.Route == route || SameLocation(routes[route].Paths[0], miss.Pattern)
 				if !isSame {
 					got = miss.Route
@@ -56,15 +57,15 @@ func TestLenientRouter(t *testing.T) {
 	}
 
 	f("//admin/x", admin)
-	f("/x//admin", none)
+	f("/x//admin", none) // only /x/admin
 	f("/.//admin/x", admin)
 	f("//x/admin/y", admin) // new URL(request.url, base) in Node.js reads x as the host
 	f("///x:80/admin%2Fy", admin)
 	f("/%5Cx/admin/y", admin)
-	f("//x/a/admin", none)
+	f("//x/a/admin", none) // without the host x, it is /a/admin
 	f("/admin%2Fx", admin)
 	f("/admin%5Cx", admin)
-	f("/group%2Fproject", none)
+	f("/group%2Fproject", none) // decoded, this and the next one still match only /*
 	f("/a//b%09%5Cc%2F", none)
 	f("/%2F%61%2564min/x", admin) // some servers decode once, others twice
 	f("/admin;/x", admin)

@@ -48,10 +48,12 @@ func TestCanonicalPathErrors(t *testing.T) {
 		})
 	}
 
+	// These do not begin with a slash.
 	f("")
 	f("*")
 	f("admin")
 
+	// These have "..", also escaped, before a ";", or between backslashes or escaped slashes.
 	f("/x/../admin/x")
 	f("/x/..")
 	f("/x/%2e%2e/admin")
@@ -62,6 +64,7 @@ func TestCanonicalPathErrors(t *testing.T) {
 	f("/x\\..\\admin")
 	f("/x/..%3B/admin")
 
+	// These have a NUL, raw white space, an invalid escape, or a character that ends a path.
 	f("/admin%00")
 	f("/admin\x00")
 	f("/a\nb")
@@ -99,6 +102,7 @@ func FuzzCanonicalPath(f *testing.F) {
 			t.Fatalf("not idempotent: %q, then %q, %v", once, twice, err)
 		}
 
+		// The added slash makes a final ".." look like any other.
 		for _, bad := range []string{"/../", "%2F../", "\\", "%00", "\n", " ", "?", "#"} {
 			if strings.Contains(strings.TrimSuffix(once, "/")+"/", bad) {
 				t.Fatalf("%q contains %q", once, bad)

@@ -72,22 +72,23 @@ func TestRouterMatch(t *testing.T) {
 	f(matchCase{request: "GET /api/users", wantRoute: 1})
 	f(matchCase{request: "GET /api/users/", wantRoute: 1})
 	f(matchCase{request: "HEAD /api/users/1/2", wantRoute: 1})
-	f(matchCase{request: "GET /api/usersX", wantRoute: noMatch, wantAllow: "POST"})
+	f(matchCase{request: "GET /api/usersX", wantRoute: noMatch, wantAllow: "POST"}) // only route 0 matches
 	f(matchCase{request: "POST /api/users/1", wantRoute: 0})
 	f(matchCase{request: "GET /api/users/me", wantRoute: 2})
 	f(matchCase{request: "GET /api/users/me/x", wantRoute: 1})
 	f(matchCase{request: "DELETE /api/users/me", wantRoute: 2})
 	f(matchCase{request: "PUT /api/users/me", wantRoute: noMatch, wantAllow: "GET HEAD POST DELETE"})
 	f(matchCase{request: "OPTIONS /all", wantRoute: 3})
+	// Route 3 has no methods. It takes any other, such as PROPFIND, but the error lists only the usual ones.
 	f(matchCase{request: "CONNECT /all", wantRoute: noMatch, wantAllow: "GET HEAD POST PUT PATCH DELETE OPTIONS"})
 	f(matchCase{request: "TRACE /all", wantRoute: noMatch, wantAllow: "GET HEAD POST PUT PATCH DELETE OPTIONS"})
 	f(matchCase{request: "PROPFIND /all", wantRoute: 3})
 	f(matchCase{request: "PROPFIND /head", wantRoute: noMatch, wantAllow: "GET HEAD"})
 	f(matchCase{request: "TRACE /traced", wantRoute: 8})
 	f(matchCase{request: "GET /traced", wantRoute: noMatch, wantAllow: "TRACE CONNECT"})
-	f(matchCase{request: "GET /all/", wantRoute: noMatch})
+	f(matchCase{request: "GET /all/", wantRoute: noMatch}) // the last slash counts
 	f(matchCase{request: "GET /head", wantRoute: 4})
-	f(matchCase{request: "HEAD /head", wantRoute: 5})
+	f(matchCase{request: "HEAD /head", wantRoute: 5}) // an explicit HEAD beats the route for GET
 	f(matchCase{request: "GET /slash/", wantRoute: 6})
 	f(matchCase{request: "GET /slash", wantRoute: noMatch})
 	f(matchCase{request: "GET /", wantRoute: 7})
@@ -178,7 +179,7 @@ func TestRouterHosts(t *testing.T) {
 	f(matchCase{request: "GET other.example.com/x", wantRoute: 1})
 	f(matchCase{request: "GET a.b.example.com/x", wantRoute: 1})
 	f(matchCase{request: "GET a.deep.example.com/x", wantRoute: 2})
-	f(matchCase{request: "GET deep.example.com/x", wantRoute: 1})
+	f(matchCase{request: "GET deep.example.com/x", wantRoute: 1}) // a wildcard needs a label in its place
 	f(matchCase{request: "GET example.com/x", wantRoute: 3})
 	f(matchCase{request: "GET notexample.com/x", wantRoute: 3})
 	f(matchCase{request: "GET /x", wantRoute: 3})
@@ -190,7 +191,7 @@ func TestRouterHosts(t *testing.T) {
 	f(matchCase{request: "POST api.example.com/y", wantRoute: noMatch, wantAllow: "GET HEAD PUT"})
 	f(matchCase{request: "GET [2001:DB8::1]:80/v6", wantRoute: 6})
 	f(matchCase{request: "GET [2001:db8::2]/v6", wantRoute: noMatch})
-	f(matchCase{request: "GET [2001:db8::1/v6", wantRoute: noMatch})
+	f(matchCase{request: "GET [2001:db8::1/v6", wantRoute: noMatch}) // the bracket is not closed
 }
 
 func TestRootWildcardMatchesEveryPath(t *testing.T) {
@@ -279,6 +280,7 @@ func TestTemplate(t *testing.T) {
 	f(testCase{pattern: "/*", wantPath: "/", wantCatchAll: true})
 	f(testCase{pattern: "/a/*", wantPath: "/a", wantCatchAll: true})
 	f(testCase{pattern: "/a/:id/b", wantPath: "/a/{id}/b"})
+	// The name part2 is taken, and the last * is the catch-all.
 	f(testCase{pattern: "/*/:part2/*/*", wantPath: "/{part1}/{part2}/{part3}", wantCatchAll: true})
 }
 
@@ -306,6 +308,7 @@ func FuzzRouter(f *testing.F) {
 			Match{Paths: paths(p), Methods: []string{"GET"}, Hosts: []string{"*.h"}})
 	}
 	router := mustNew(f, routes)
+	// Each path is tried with a host that *.h does not match, and with one that it does.
 	for _, seed := range []string{"/", "/a/b", "/a/b/c", "/a/x/b", "/x/b", "/a/", "/b/"} {
 		f.Add("H:1", seed)
 		f.Add("y.h", seed)
@@ -417,8 +420,8 @@ func TestFallback(t *testing.T) {
 		{method: "GET", path: "/a/b/c", withoutRoute: 3, want: 1}, // neither the more specific 4, nor its second path
 		{method: "PUT", path: "/a/b/c", withoutRoute: 3, want: 2},
 		{method: "GET", path: "/a/x", withoutRoute: 1, want: 0},
-		{method: "POST", path: "/a/x", withoutRoute: 1, want: noMatch},
-		{method: "GET", path: "/a/x", withoutRoute: 3, want: noMatch}, // route 3 does not match this request
+		{method: "POST", path: "/a/x", withoutRoute: 1, want: noMatch}, // route 0 takes only GET
+		{method: "GET", path: "/a/x", withoutRoute: 3, want: noMatch},  // route 3 does not match this request
 	}
 	for _, test := range tests {
 		got, exists := router.Fallback(test.withoutRoute, test.method, "h", test.path)

@@ -61,10 +61,10 @@ func TestExtraTLSRecordIsNotTheNextResponse(t *testing.T) {
 
 	// The gateway reads only the response, and then wants to use the connection again.
 	pooled := newConn(client, near, newLifetime(near, 0))
-	pooled.usedBefore = true
+	pooled.usedBefore = true // prepare checks only a reused connection
 	testutil.Must(io.ReadFull(pooled, make([]byte, len("ok"))))
 
-	const mayBlock = false
+	const mayBlock = false // the next request has no large body; with TLS, prepare checks either way
 	if pooled.prepare(time.Now().Add(time.Second), mayBlock) {
 		t.Error("the connection counts as ready, but has an unexpected response")
 	}
@@ -74,7 +74,7 @@ func TestExtraTLSRecordIsNotTheNextResponse(t *testing.T) {
 // one of 256 KiB that an earlier response has needed for a large header.
 func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
 	t.Parallel()
-	// /N has a large header and a body of N bytes. /stream stays open.
+	// /N has a header that does not fit into an ordinary buffer, and a body of N bytes. /stream stays open.
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		size, err := strconv.Atoi(r.URL.Path[1:])
 		if err != nil {
@@ -126,7 +126,7 @@ func TestEventStreamsGetSmallBuffers(t *testing.T) {
 		t.Run(testutil.CaseName(test.header, test.firstBytes), func(t *testing.T) {
 			t.Parallel()
 			first := strings.Repeat("a", test.firstBytes)
-			rest := strings.Repeat("b", 3*bufferSize)
+			rest := strings.Repeat("b", 3*bufferSize) // more than either buffer holds
 			near, far := net.Pipe()
 			go func() {
 				defer far.Close()

@@ -30,5 +30,5 @@ func TestLongTrailerListIsRejectedBeforeItIsParsed(t *testing.T) {
 	f("a folded line", "Trailer: a\r\n "+names, header.ErrResponseTooLarge)
 	// The reader counts commas, of which these lines have 400.
 	f("many lines", strings.Repeat("Trailer: a,b,c\r\n", 200)+"Server: a", header.ErrResponseTooLarge)
-	f("cache tags after a short list", "Trailer: a,b\r\nCache-Tag: "+names, nil)
+	f("cache tags after a short list", "Trailer: a,b\r\nCache-Tag: "+names, nil) // only Trailer counts
 }

@@ -137,6 +137,7 @@ func TestFailedConnectionIsNotResetAfterAnUpload(t *testing.T) {
 	pooled.Conn().(*conn).lifetime.recordFailure(isRetry)
 	conns.ReleaseConn(pooled)
 
+	// The next request finds that the connection has failed, and closes it.
 	transport.RoundTrip(t.Context(), get("/"), new(fasthttp.Response))
 	if err := <-ended; !errors.Is(err, io.EOF) {
 		t.Errorf("the connection has ended with %v, want an ordinary close", err)
@@ -239,7 +240,7 @@ func TestClientsShareHTTP2Connection(t *testing.T) {
 	checkJoin(step{client: alice, want: true})
 	checkJoin(step{client: bob, want: true})
 	checkJoin(step{client: bob, isUpload: true, want: false})
-	for range maxStreamsPerClient - 1 {
+	for range maxStreamsPerClient - 1 { // he has one already
 		checkJoin(step{client: bob, want: true})
 	}
 	checkJoin(step{client: bob, want: false})

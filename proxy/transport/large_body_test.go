@@ -76,6 +76,7 @@ func TestLargeBufferedBody(t *testing.T) {
 					if took := time.Since(began); took >= testTimeout {
 						t.Errorf("the round trip took %v", took)
 					}
+					// Inconclusive would mean that the client, and not the upstream, may have caused a failure.
 					if got.Outcome != test.wantOutcome || got.Status != test.wantStatus || got.Inconclusive {
 						t.Errorf("got %+v, want a conclusive %v with status %d", got, test.wantOutcome, test.wantStatus)
 					}

@@ -89,14 +89,17 @@ func TestUpstreamOfAWebSocketGetsANormalEnd(t *testing.T) {
 		canWrite  bool // the upstream must be able to write once more
 		freesPort bool // the local port must not stay in TIME_WAIT
 	}{
+		// An upstream that has refused is done, so it need not write again. With a surplus, only the normal end is
+		// checked.
 		"refused":                {answer: refusal, freesPort: true},
 		"refused with a surplus": {answer: refusal + strings.Repeat("x", 20_000)},
-		"abandoned":              {canWrite: true},
-		"broken off":             {answer: switching, end: (*Tunnel).Close, canWrite: true},
-		"closed":                 {answer: switching, end: closeClient, canWrite: true},
-		"abandoned in a flood":   {keptPorts: maxTimeWait, freesPort: true},
-		"broken off in a flood":  {answer: switching, end: (*Tunnel).Close, keptPorts: maxTimeWait, freesPort: true},
-		"closed in a flood":      {answer: switching, end: closeClient, keptPorts: maxTimeWait, freesPort: true},
+		// These upstreams have not finished, so the gateway keeps its port for their last write, except in a flood.
+		"abandoned":             {canWrite: true},
+		"broken off":            {answer: switching, end: (*Tunnel).Close, canWrite: true},
+		"closed":                {answer: switching, end: closeClient, canWrite: true},
+		"abandoned in a flood":  {keptPorts: maxTimeWait, freesPort: true},
+		"broken off in a flood": {answer: switching, end: (*Tunnel).Close, keptPorts: maxTimeWait, freesPort: true},
+		"closed in a flood":     {answer: switching, end: closeClient, keptPorts: maxTimeWait, freesPort: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

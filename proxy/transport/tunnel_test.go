@@ -30,6 +30,7 @@ func TestInterruptedTunnelDoesNotWrite(t *testing.T) {
 		}
 
 		start := time.Now()
+		// This copies from the client to the upstream, with the reader in place of the client's data.
 		tunnel.copyOneWay(interruptingReader{tunnel}, client, tunnel.upstream, new(atomic.Int64))
 
 		if took := time.Since(start); took != 0 {

@@ -7,6 +7,7 @@ import (
 	"testing"
 )
 
+// A block with a language, such as yaml, has no commands. The section "" is the whole page.
 func TestCommandBlocks(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "page.md")

@@ -12,7 +12,7 @@ import (
 func TestUnavailableImageIsReported(t *testing.T) {
 	t.Parallel()
 	RequireContainers(t)
-	present := ComposeImage("redis")
+	present := ComposeImage("redis")                // an available image, which must not be reported
 	silent, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections and never responds
 	if err != nil {
 		t.Fatal(err)
@@ -26,6 +26,7 @@ func TestUnavailableImageIsReported(t *testing.T) {
 		}
 	}
 
+	// This is the reason that a skipped test gives.
 	if got, want := MissingForContainers("127.0.0.1:1/a:1"), "image 127.0.0.1:1/a:1 cannot be pulled"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -71,12 +71,13 @@ func TestLoadRecordsEveryOutcome(t *testing.T) {
 		t.Errorf("got %d outcomes, %d of 200, %d of 503, %d without response; want 40, 20, 10, 10",
 			len(got), got.Count(200), got.Count(503), got.Count(0))
 	}
-	if n := len(got.Failed()); n != 20 {
+	if n := len(got.Failed()); n != 20 { // the 503s and the resets
 		t.Errorf("got %d failed, want 20", n)
 	}
-	if s := got.Slowest(); s.Took < 50*time.Millisecond {
+	if s := got.Slowest(); s.Took < 50*time.Millisecond { // the delay of /d
 		t.Errorf("the slowest took %s, want at least 50ms: %+v", s.Took, s)
 	}
+	// If the first request starts late, the run is shorter by as much. The 2.5 ms below 97.5 are slack.
 	if took := got[0].Late + got.Duration(); took < 95*time.Millisecond { // 39 gaps of 2.5 ms are 97.5 ms
 		t.Errorf("40 requests at 400 a second took %s, want about 100ms", took)
 	}
@@ -87,6 +88,7 @@ func TestLoadPreparesRequestsAndChecksResponses(t *testing.T) {
 	defer upstream.Close()
 
 	var own atomic.Int32
+	// Each request gets an ID, which the upstream echoes. Neither new connections nor random gaps may mix them up.
 	got := Load{
 		URLs:           []string{upstream.URL + "/a"},
 		Count:          20,
@@ -127,6 +129,7 @@ func TestLoadRecordsLateRequests(t *testing.T) {
 	upstream := httptest.NewServer(echoserver.New("up"))
 	defer upstream.Close()
 
+	// The third request is due after 2 ms, but waits 100 ms for the other two. Of those 98 ms, 8 are slack.
 	got := Load{URLs: []string{upstream.URL + "?delay_ms=50"}, Count: 3, Rate: 1000, MaxInFlight: 1}.Run(t.Context())
 	if late := got[2].Late; late < 90*time.Millisecond {
 		t.Errorf("the third request was %s late, want at least 90ms: two others took 50ms each", late)
@@ -145,6 +148,7 @@ func TestLoadWithoutCountEndsWithContext(t *testing.T) {
 	}()
 
 	got := Load{URLs: []string{server.URL}, Rate: 1000}.Run(ctx)
+	// Requests in flight at the end still finish, so each one that the upstream has seen is a 200.
 	if len(got) != upstream.Count() || got.Count(200) != len(got) {
 		t.Errorf("got %d results, %d with status 200; want %d", len(got), got.Count(200), upstream.Count())
 	}

@@ -33,7 +33,7 @@ routes:
 			})
 			WaitForRedis(t, nodes...)
 
-			// The nodes share the burst of 3.
+			// The nodes share the burst of 3. The scripts that Redis has run show that they share it there.
 			statuses := map[int]int{}
 			for i := range 6 {
 				resp := nodes[i%2].Get("/limited", "Authorization", "Bearer "+Token(t, "ann"))
@@ -72,7 +72,7 @@ func TestProcessReportsItsExitCode(t *testing.T) {
 
 	node = StartProcess(t, Config{Sections: "routes: []"}.YAML())
 	node.Kill()
-	if code := node.ExitCode(); code != -1 {
+	if code := node.ExitCode(); code != -1 { // -1 means that a signal has ended it
 		t.Errorf("exit code %d after SIGKILL, want -1", code)
 	}
 

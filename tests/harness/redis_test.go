@@ -20,6 +20,7 @@ func TestPausedRedisHandlesRequestsAfterResume(t *testing.T) {
 				t.Fatal(err)
 			}
 
+			// The client sends SET key value, gets no response, and leaves.
 			redis.Pause()
 			_, _ = io.WriteString(conn, "*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$5\r\nvalue\r\n")
 			_ = conn.SetReadDeadline(time.Now().Add(50 * time.Millisecond)) // a write deadline could lose the request

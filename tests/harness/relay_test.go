@@ -75,7 +75,7 @@ func TestRelayInjectsFaults(t *testing.T) {
 		failing := want != completeReply
 		timeout := testutil.Timeout
 		if want == "" {
-			timeout = 200 * time.Millisecond
+			timeout = 200 * time.Millisecond // nothing will come, so do not wait long
 		}
 		got, err := talk(t, relay.Addr, timeout)
 		if got != want || (err != nil) != failing {
@@ -85,7 +85,7 @@ func TestRelayInjectsFaults(t *testing.T) {
 
 	expect("no fault", completeReply)
 
-	relay.SetFault(MidReply, 1)
+	relay.SetFault(MidReply, 1)       // 1 is the share of the replies: all
 	expect("incomplete reply", "hel") // the first half of the six bytes
 
 	relay.SetFault(Hang, 1)
@@ -164,6 +164,7 @@ func TestGossipIsolatesNodesAndCutsLinks(t *testing.T) {
 	}
 
 	expectLink(0, 2)
+	// This connection works before the isolation, and must break with it.
 	open := connect(2, 0)
 	if _, err := sendLine(open); err != nil {
 		t.Fatal(err)
@@ -177,7 +178,7 @@ func TestGossipIsolatesNodesAndCutsLinks(t *testing.T) {
 	expectNoLink(0, 2)
 	expectNoLink(2, 0)
 
-	gossip.Isolate(NoNode)
+	gossip.Isolate(NoNode) // ends the isolation
 	expectLink(0, 2)
 
 	// A link that is cut drops packets, so its connections time out.

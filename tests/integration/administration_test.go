@@ -51,6 +51,7 @@ func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 	testutil.Eventually(t, "the deletion is durable", func() bool {
 		return nodes[0].AdminRequest("DELETE", "/keys/leaks", "").Status == 200
 	})
+	// The revocation is only a probe that can be repeated. Once it is durable, the node issues secrets again.
 	testutil.Eventually(t, "the second node can write to Redis", func() bool {
 		return nodes[1].AdminRequest("POST", "/auth/revocations", `{"jti": "unrelated"}`).Status == 200
 	})
@@ -67,6 +68,7 @@ func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 	node.Get("/private", "X-API-Key", leaks).CheckStatus(t, "the deleted key", 401)
 	expectContains(t, "the audit log", node.AdminRequest("GET", "/cluster", "").Body, `"action": "delete_key"`)
 
+	// The list has the two remaining keys, sorted by name. The request above has set the last use of "late".
 	var list struct {
 		Keys []struct {
 			Name       string
@@ -135,6 +137,7 @@ routes:
 		t.Errorf("the upstream has not received its own key: %v", received.Headers)
 	}
 
+	// Nor does the key appear in the log or on the cluster page.
 	text := node.Log.String() + node.AdminRequest("GET", "/cluster", "").Body
 	if strings.Contains(text, key) {
 		t.Error("the log or the page contains the key")
@@ -228,6 +231,7 @@ func TestNodeThatHasLostItsPeerIsNotAlone(t *testing.T) {
 func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
+	// The route has a backend, a cache and a limit for the steps to change. Its timeout plays no part.
 	config := nodeConfig(harness.StartRedis(t).Addr, `
 routes:
   - path: /a
@@ -350,6 +354,7 @@ routes:
 	node.Get("/private", "X-API-Key", key).CheckStatus(t, "the first request of a key", 200)
 	node.Get("/private", "X-API-Key", other).CheckStatus(t, "the first request of another key", 200)
 	node.Get("/private", "X-API-Key", key).CheckStatus(t, "the second request of a key", 429)
+	// The same through Authorization, in a composite bucket name. Only the names that this creates matter.
 	for _, secret := range []string{key, other, key} {
 		node.Get("/bearer", "Authorization", "Bearer "+secret)
 	}
@@ -386,8 +391,8 @@ func TestNewNodeHasKeysThatRedisHasLost(t *testing.T) {
 	got := second.Get("/private", "X-API-Key", key).Status
 
 	// A starting node gives up waiting after some seconds, so a start that a busy machine has held up proves nothing.
-	// It usually takes about a second.
-	if got != 200 && time.Since(start) < 2*time.Second { // on a busy machine, the node can give up
+	// It usually takes about a second, and the second one is slack.
+	if got != 200 && time.Since(start) < 2*time.Second {
 		t.Errorf("the first request got status %d, want 200", got)
 	}
 }
@@ -415,6 +420,7 @@ routes:
 	expectContains(t, "a mistyped plan", mistyped, `must be one of default, pro, got \"por\"`)
 	upgraded := expectAdmin(t, node, "PATCH /keys/shop", `{"claims": {"plan": "pro"}}`, 200)
 	expectContains(t, "the expiry after the upgrade", upgraded, "2100-01-01")
+	// null removes the expiry, which the response would show between the claims and created_at.
 	permanent := expectAdmin(t, node, "PATCH /keys/shop", `{"expires_at": null}`, 200)
 	expectContains(t, "the plan, and no expiry behind it", permanent, "\"pro\"\n  },\n  \"created_at\"")
 

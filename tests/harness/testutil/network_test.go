@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// If a fault had no effect, the simulations that rely on it would still pass.
+// If a fault had no effect, the simulations that rely on it would still pass. Each case lists the messages that arrive,
+// of four. Lost ones still count as sent.
 func TestNetworkFaults(t *testing.T) {
 	t.Parallel()
 	f := func(name, want string, inject func(*Network)) {
@@ -34,6 +35,7 @@ func TestNetworkFaults(t *testing.T) {
 	f("filter", "ba ac bc", func(n *Network) {
 		n.DropIf(func(_, to string) bool { return to == "b" })
 	})
+	// a and b are in group 1. c is not listed, so it is on the other side.
 	f("partition", "ab ba", func(n *Network) { n.Partition(map[string]int{"a": 1, "b": 1}) })
 	f("isolation", "bc", func(n *Network) { n.Isolate("a") })
 	f("reconnection", "ab ba ac bc", func(n *Network) {
