@@ -26,6 +26,7 @@ func TestUpstreamHostMustBeAHostAndPort(t *testing.T) {
 	expectErrorPrefix(t, routeWith(`upstream_host: "[::1]:9000"`), valid)
 }
 
+// An attribute must be spelled exactly (SameSite=Lax), and no rule may name Connection, which belongs to HTTP itself.
 func TestInvalidResponseHeaders(t *testing.T) {
 	t.Parallel()
 	expectErrorPrefix(t, routeWith(`response_headers: {cookies: [Secure, "SameSite=lax"]}`),
@@ -59,6 +60,7 @@ func TestValidationOfErrorPages(t *testing.T) {
 		`error_pages.html: must be HTML, got "down.html"; for a file, write html_file`)
 	expectErrorPrefix(t, `error_pages: {html: "<p>", html_file: down.html}`,
 		"error_pages.html_file: must not be used together with html")
+	// The ID is text, so it needs quotes. The status in the next case is a number.
 	expectErrorPrefix(t, `error_pages: {json: '{"id": {request_id}}'}`, "error_pages.json: must be JSON")
 	expectErrorPrefix(t, `error_pages: {html: "<h1>{title}</h1>", json: '{"status": {status}}'}`, valid)
 }

@@ -27,7 +27,7 @@ func TestVariableIsReadFromFile(t *testing.T) {
 			if got := string(cfg.JWT[0].Secret[0]); got != value {
 				t.Errorf("got %q, want %q", got, value)
 			}
-			if shown := fmt.Sprint(cfg.Redacted()); strings.Contains(shown, value) {
+			if shown := fmt.Sprint(cfg.Redacted()); strings.Contains(shown, value) { // not even as the issuer
 				t.Errorf("the value is shown: %s", shown)
 			}
 		})

@@ -77,6 +77,7 @@ func TestEmptyVariableThatChangesTheMeaningIsAnError(t *testing.T) {
 // A value counts as one if it comes from a variable, or if it is fixed and has a name such as Authorization.
 func TestVariantDoesNotSendACredentialToAnotherUpstream(t *testing.T) {
 	t.Parallel()
+	// routes[0] is the base, with the upstream http://a. routes[1] is its variant, for requests with X-Beta: 1.
 	f := func(base, variant, want string) {
 		t.Helper()
 		expectError(t, `
@@ -136,7 +137,7 @@ func TestVariantRepeatsReplacesOrRemovesACredential(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			cfg := mustParse(t, fileWithVariant(base, test.variant))
 
-			variant := cfg.Routes[0]
+			variant := cfg.Routes[0] // and Routes[1] is its base
 			if got := string(variant.RequestHeaders.Set["X-Key"]); got != test.wantKeyHeader {
 				t.Errorf("got X-Key %q, want %q", got, test.wantKeyHeader)
 			}

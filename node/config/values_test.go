@@ -10,6 +10,7 @@ import (
 
 func TestInvalidRedirectsAndValues(t *testing.T) {
 	t.Parallel()
+	// f adds keys to the route /a/:id, and expects an error that begins with want.
 	f := func(route, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(route), func(t *testing.T) {
@@ -28,13 +29,14 @@ func TestInvalidRedirectsAndValues(t *testing.T) {
 			"redirect: must be a path or an http(s) URL with only {scheme} and {host} before the path")
 	}
 	f(`redirect: "//b.example/"`, "redirect: must be a canonical path")
-	f(`redirect: "https://:id.example/:other"`, "redirect: must")
+	f(`redirect: "https://:id.example/:other"`, "redirect: must") // the route has no :other
 	f(`redirect: {to: /b, status: 200}`, "redirect.status: must be 301, 302, 303, 307 or 308, got 200")
 	f(`redirect: /b, upstream: "http://a"`, "redirect: must not be used together with upstream")
 	f(`redirect: /b, respond: {}`, "redirect: must not be used together with respond or rewrite")
 	f(`respond: {headers: {Location: "https://{query:to}/"}}`,
 		"respond.headers.Location: must have only {scheme} and {host} before the path, got {query:to}")
 
+	// A rewrite can have request values only as values in its query, and only the parameter :id of this route.
 	f(`upstream: "http://a", rewrite: "/b?a=b c"`, "rewrite: must have an encoded query")
 	f(`upstream: "http://a", rewrite: "/b?{query:a}=1"`, "rewrite: must have an encoded query")
 	f(`upstream: "http://a", rewrite: "/b?a=:other"`, "rewrite: must name parameters of path only")

@@ -85,6 +85,7 @@ func TestHeadersOfMiddlewareCannotBeForged(t *testing.T) {
 		{"Connection", "close, X-Tenant-Id"},
 	} {
 		t.Run(testutil.CaseName(forged), func(t *testing.T) {
+			// X_Other shows that an underscore alone is no reason to drop a header.
 			got := nodetest.Received(t, node.For(t).Get("/tenant/a", forged[0], forged[1], "X_Other", "1"))
 
 			var values []string
@@ -117,7 +118,8 @@ func TestCookiesPassMiddleware(t *testing.T) {
 		},
 	})
 
-	// fasthttp would drop the cookie with JSON, and the quotes of b, if it parsed and wrote them.
+	// fasthttp would drop the cookie with JSON, and the quotes of b, if it parsed and wrote them. The gateway adds
+	// the dropped cookie again, so after a change it comes last.
 	const sent = `a={"x":"1","y":2}; b="1"`
 	for name, want := range map[string]string{"reads": sent, "sets": `b=2; a={"x":"1","y":2}`} {
 		t.Run(name, func(t *testing.T) {
@@ -201,6 +203,7 @@ func TestErrorsAreNotCached(t *testing.T) {
 		}
 	}
 
+	// Without an error, the headers stay.
 	if resp := node.Get("/cache/a"); resp.Header.Get("Cdn-Cache-Control") != "max-age=60" {
 		t.Errorf("a successful response has the headers %v, want those of the middleware", resp.Header)
 	}

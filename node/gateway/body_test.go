@@ -42,6 +42,7 @@ func TestMiddlewareAndUpstreamGetTheWholeBody(t *testing.T) {
 		body := strings.Repeat("x", size)
 		want := strconv.Itoa(size)
 
+		// The size is announced, or the body is chunked. The upstream responds with the size that it got.
 		for _, framed := range []string{
 			fmt.Sprintf("Content-Length: %d\r\n\r\n%s", size, body),
 			fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", size, body),

@@ -111,6 +111,7 @@ func TestReadingTheTargetIsNoChange(t *testing.T) {
 		},
 	})
 
+	// These invite normalizing: an empty query, escapes, empty parameters, and the host's case and port.
 	for _, route := range []string{"/read", "/same"} {
 		for _, rest := range []string{"/x?", "/a%20b:c/%C3%A4?a=b%20c+d&&e&f=&=g&h=%7e,http://i/"} {
 			nodetest.Received(t, node.Get(route+rest, "Host", "Example.com:80")) // fails unless the upstream responds
@@ -129,7 +130,8 @@ func TestResponseThatBreaksOffWhileMiddlewareReadsItIsA502(t *testing.T) {
 	node.Get("/reads/x").CheckProblem(t, 502, "upstream-failed")
 }
 
-// This is the middleware Stamp of docs/guides/middleware.md.
+// A client that sends a header twice must not keep its second value. This is the middleware Stamp of
+// docs/guides/middleware.md.
 func TestSetReplacesAllHeadersOfTheClient(t *testing.T) {
 	t.Parallel()
 

@@ -84,6 +84,7 @@ func TestRequestInMiddleware(t *testing.T) {
 		{middleware: "url", wantSeen: "POST /url/a /url/a?id=1 1 127.0.0.1 http b"},
 		{middleware: "params", wantSeen: "none a"}, // the route has no :id, and * matches a
 		{middleware: "change", body: json, wantBody: json, wantAdded: "1"},
+		// The ID is 7 in the body and 1 in the query, and there is no error.
 		{middleware: "bind", contentType: "application/json", body: json, wantSeen: "{7} {1} <nil>", wantBody: json},
 		{
 			middleware:  "bind",
@@ -211,6 +212,7 @@ func TestMiddlewareCanRespondInEveryWayOfFiber(t *testing.T) {
 				client.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 				before := upstream.Count()
 
+				// size is for the upstream, which only "replace" reaches.
 				resp := send(t, client, "GET", node.URL("/"+test.middleware+"/a?size=100000"), "")
 
 				if resp.Status != test.wantStatus || resp.Body != test.wantBody {
@@ -270,6 +272,7 @@ func TestEventStreamOfMiddlewareLastsUntilTheClientLeaves(t *testing.T) {
 	}
 }
 
+// Fiber's middleware that works on responses must not break an upgrade. helmet's X-Frame-Options shows that it ran.
 func TestWebSocketPassesMiddleware(t *testing.T) {
 	t.Parallel()
 	node := startRoutes(t, harness.StartUpstream(t), fibersMiddleware(), `

@@ -113,6 +113,7 @@ routes:
 		_ = conn.(*net.TCPConn).SetLinger(0) // saves local ports
 		_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
 		fmt.Fprintf(conn, "%s %s HTTP/1.1\r\nHost: %s\r\n%s\r\n\r\n", method, target, host, lines)
+		// As if for HEAD, because only the header matters.
 		return http.ReadResponse(bufio.NewReader(io.LimitReader(conn, 1<<20)), &http.Request{Method: "HEAD"})
 	}
 
@@ -131,6 +132,7 @@ routes:
 			return
 		}
 
+		// The upstream agrees with the middleware, and with the method and the host that the client sent.
 		path := resp.Header.Get("Middleware-Path")
 		saw := resp.Header.Get("Upstream-Saw")
 		if method == "HEAD" {
@@ -144,6 +146,7 @@ routes:
 			t.Errorf("the upstream saw %q, want it to begin with %q", saw, want)
 		}
 
+		// The path is the one that net/url finds in the client's target.
 		withoutFragment, _, _ := strings.Cut(target, "#")
 		if sent, err := url.ParseRequestURI(withoutFragment); err == nil {
 			if decoded, _ := url.PathUnescape(path); decoded != cmp.Or(sent.Path, "/") {

@@ -18,6 +18,7 @@ import (
 func TestInterimResponsesPassMiddleware(t *testing.T) {
 	t.Parallel()
 	handlers := gateway.Middleware{"next": passOn, "timeout": timeout.New(passOn, timeout.Config{Timeout: time.Minute})}
+	// The route could retry, but no try fails here.
 	node, upstream := startRoutePerMiddleware(t, handlers, "retry: {attempts: 1}")
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusEarlyHints) })
 
@@ -30,7 +31,7 @@ func TestInterimResponsesPassMiddleware(t *testing.T) {
 			},
 		})
 		req := testutil.Must(http.NewRequestWithContext(ctx, http.MethodGet, node.URL(path), nil))
-		req.Header.Set("Sec-Fetch-Mode", "navigate")
+		req.Header.Set("Sec-Fetch-Mode", "navigate") // without it, a client of HTTP/1.1 gets no 1xx
 
 		resp, err := client.Do(req)
 		if err != nil {

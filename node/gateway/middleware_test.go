@@ -56,7 +56,7 @@ func TestUpstreamGetsTheBodyWhoseSignatureAMiddlewareHasChecked(t *testing.T) {
 	}
 	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"verify": verify},
 		"max_body_bytes: 1000000",
-		"rate_limit: [{key_by: user, rate: 1, per: day, burst: 6}]") // one for each request below
+		"rate_limit: [{key_by: user, rate: 1, per: day, burst: 6}]") // for SetUser's user: one for each request below
 
 	// fasthttp reads up to 8 KiB with the header, and streams the rest. The last size is just below max_body_bytes.
 	for _, size := range []int{0, 10, 8 << 10, 8<<10 + 1, 100_000, 999_999} {
@@ -83,8 +83,8 @@ func TestMiddlewareCanIgnoreTheBody(t *testing.T) {
 	}
 }
 
-// Fiber's timeout middleware is not supported. If somebody uses it anyway, the request ends although the handler runs
-// on.
+// Fiber's timeout middleware is not supported. If somebody uses it anyway, the request ends with a 504 although the
+// handler runs on.
 func TestAbandonedHandlerEndsItsRequest(t *testing.T) {
 	t.Parallel()
 	release := make(chan struct{})
@@ -96,6 +96,7 @@ func TestAbandonedHandlerEndsItsRequest(t *testing.T) {
 		err := c.Next()
 		if c.Query("slow") == "after" {
 			<-release
+			// When the test ends, the handler touches the response of a request that is long over.
 			c.Response().Body()
 			c.Set("X-Late", "1")
 		}
@@ -105,6 +106,7 @@ func TestAbandonedHandlerEndsItsRequest(t *testing.T) {
 	quick := timeout.New(handler, timeout.Config{Timeout: time.Minute})
 	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"slow": slow, "quick": quick})
 
+	// Within its time, the same handler works.
 	if resp := node.Get("/quick/a"); resp.Status != 200 {
 		t.Errorf("a quick request got %d and %s", resp.Status, resp.Body)
 	}
@@ -114,7 +116,7 @@ func TestAbandonedHandlerEndsItsRequest(t *testing.T) {
 	// Fiber's timer, and might get a 408.
 	queries := []string{"slow=before", "slow=after", "slow=after&size=1000000", "slow=after&delay_ms=10000"}
 	for _, query := range queries {
-		for range 3 {
+		for range 3 { // the route must keep working while earlier handlers still hang
 			if resp := node.Get("/slow/a?" + query); resp.Status != 504 {
 				t.Errorf("%s: got %d and %s, want a 504", query, resp.Status, resp.Body)
 			}

@@ -69,7 +69,7 @@ func TestPanicAfterTheHandlerDoesNotEndTheProcess(t *testing.T) {
 			}
 		}
 
-		conn, err := net.Dial("tcp", node.Addr) // a stream for HTTP/1.0 is sent by a goroutine of its own
+		conn, err := net.Dial("tcp", node.Addr) // again with HTTP/1.0, whose stream has a goroutine of its own
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -78,6 +78,7 @@ func TestPanicAfterTheHandlerDoesNotEndTheProcess(t *testing.T) {
 		_ = conn.Close()
 	}
 
+	// Every request has ended, and the node still serves.
 	testutil.Eventually(t, "only the request for the metrics is in flight", func() bool {
 		return node.Metrics().Sum("http_requests_in_flight") == 1
 	})
@@ -106,5 +107,6 @@ func TestNilPointerAsErrorReleasesTheUpstreamConnection(t *testing.T) {
 		}
 	}
 
+	// The log names the middleware, and prints its nil pointer as fmt does.
 	nodetest.WaitForLog(t, node, "middleware fiber: <nil>")
 }

@@ -129,6 +129,7 @@ routes:
 	url := node.URL("/echo.Echo/Call")
 	headers := []string{"Content-Type", "application/grpc", "Te", "trailers"}
 
+	// tenant rejects a call without X-Customer, and passes the next one on to the upstream, which echoes it.
 	rejected := send(t, client, "POST", url, message, headers...)
 	if got := rejected.Header.Get("Grpc-Message"); got != "X-Customer is missing." {
 		t.Errorf("got the gRPC message %q, want the middleware's error", got)

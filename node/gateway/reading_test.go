@@ -31,6 +31,7 @@ routes:
   - {path: /cache, upstream: "${UPSTREAM}", cache: {}}
   - {path: /rules, upstream: "${UPSTREAM}", request_headers: {remove: [X-B], set: {X-Forwarded-Proto: https}}}
 `)
+	// One of these comes before X-A, so that the gateway has a header to delete or to set anew.
 	removedOrReplaced := []string{
 		"X-B: 1", "Cookie: a=b", "X-Real-IP: 192.0.2.1", "Cookie: a=b\r\nX-Real-IP: 192.0.2.1",
 	}
@@ -130,6 +131,7 @@ func TestTrailersAreRejectedAtTheFirstLine(t *testing.T) {
 	}
 }
 
+// The middleware responds itself, with the status in the query. The limit has one token for all clients.
 func TestGlobalLimitCountsWhatMiddlewareServes(t *testing.T) {
 	t.Parallel()
 	serve := func(c fiber.Ctx) error { return c.SendStatus(fiber.Query[int](c, "status")) }
@@ -153,7 +155,7 @@ routes:
 
 	// What it serves takes the only token.
 	expect("/a?status=200", 200)
-	expect("/a?status=403", 429)
+	expect("/a?status=403", 429) // the empty limit now rejects before the middleware can
 }
 
 // Many servers read Content_Encoding as Content-Encoding, and would decompress a body that no middleware has seen.
@@ -251,6 +253,7 @@ func TestTrailersOfOneRequestDoNotRejectAnother(t *testing.T) {
 	const valid = "POST /a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n" +
 		"1\r\na\r\n0\r\n\r\n"
 
+	// The first client stops within its header, or before its body: small, streamed, of an invalid length, chunked.
 	for _, rest := range []string{
 		"",
 		"Content-Length: 10\r\n\r\n",

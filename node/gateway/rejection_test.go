@@ -15,7 +15,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// A client sees the message of a fiber.Error. Any other error, and a panic, goes only to the log.
+// A client sees the message of a fiber.Error. For any other error, and for a panic, it gets a general text, and the
+// cause goes to the log.
 func TestErrorsOfMiddlewareBecomeResponses(t *testing.T) {
 	t.Parallel()
 	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"fails": func(c fiber.Ctx) error {
@@ -52,6 +53,7 @@ func TestErrorsOfMiddlewareBecomeResponses(t *testing.T) {
 	tests := []struct {
 		query string
 
+		// wantHeader names a header of the middleware that must survive. If it is empty, none is checked.
 		wantStatus                          int
 		wantText, wantHeader, wantChallenge string
 	}{
@@ -65,6 +67,7 @@ func TestErrorsOfMiddlewareBecomeResponses(t *testing.T) {
 			wantHeader:    "X-Before",
 			wantChallenge: "Signature",
 		},
+		// The error replaces a response of the upstream that is still streaming.
 		{query: "how=late&size=1000000", wantStatus: 502, wantText: "The response is wrong.", wantHeader: "X-Before"},
 		{
 			query:      "how=status&reset=1", // c.Next returns a failure of the upstream as a fiber.Error
@@ -72,7 +75,7 @@ func TestErrorsOfMiddlewareBecomeResponses(t *testing.T) {
 			wantText:   "The upstream could not be reached",
 			wantHeader: "X-Status",
 		},
-		{query: "how=twice", wantStatus: 500, wantText: internal, wantHeader: "X-Before"},
+		{query: "how=twice", wantStatus: 500, wantText: internal, wantHeader: "X-Before"}, // a second c.Next fails
 		// The middleware passes this one on. The empty fail= means nothing to the upstream.
 		{query: "how=fine&status=503&fail=", wantStatus: 503, wantHeader: "X-Before"}, // the upstream's own 503
 	}
@@ -92,6 +95,7 @@ func TestErrorsOfMiddlewareBecomeResponses(t *testing.T) {
 		})
 	}
 
+	// The log has the causes.
 	node.Get("/fails/a?how=secret")
 	node.Get("/fails/a?how=panic")
 	nodetest.WaitForLog(t, node, "middleware fails: the password is 1234")
@@ -238,6 +242,7 @@ routes:
 	if resp.Body != "alice alice" {
 		t.Errorf("the middleware sees %q, want alice in both", resp.Body)
 	}
+	// Both names are empty, so only the space between them is left.
 	if resp := node.Get("/show", "X-User-ID", "forged"); resp.Body != " " {
 		t.Errorf("without a token, the middleware sees %q, want nothing", resp.Body)
 	}

@@ -62,6 +62,7 @@ routes:
 		const want = "route=users org=map[id:9007199254740993] scopes=[read write admin] number=7 id=7 rest=a%20b/c"
 		f("/users/7/a%20b/c", want, "Authorization", token)
 	}
+	// Without a token, on the second path of the route, which has no *.
 	f("/old/people/8", "route=users org=<nil> scopes=[] number=8 id=8 rest=none")
 	// A route without a name is called by its path. This one has no :id.
 	f("/partner", "route=/partner org=<nil> scopes=[hooks] number=0 id= rest=none")
@@ -153,6 +154,7 @@ func TestMiddlewareSettingsAreChecked(t *testing.T) {
 			if err == nil || err.Error() != want {
 				t.Fatalf("got %v, want %s", err, want)
 			}
+			// Neither GET /config nor the single errors inside err show the value.
 			shown, _ := json.Marshal([]any{cfg.Redacted(), err.(interface{ Unwrap() []error }).Unwrap()})
 			if strings.Contains(string(shown), "s3cret") {
 				t.Errorf("a value is visible in %s", shown)
@@ -190,6 +192,7 @@ func TestNameCannotBeRegisteredTwice(t *testing.T) {
 }
 
 // Fiber runs middleware only for methods that it knows. Another method, such as BAN, must not bypass the middleware.
+// /both is the documented way to serve it: a second route without middleware, and with an access rule of its own.
 func TestUnknownMethodOnRouteWithMiddleware(t *testing.T) {
 	t.Parallel()
 
@@ -217,6 +220,7 @@ routes:
 		}
 	}
 
+	// The 405 lists the known methods, except TRACE, which the route does not serve.
 	allowed := harness.Request(t, "BAN", node.URL("/guarded"), "").Header.Get("Allow")
 	if !strings.HasPrefix(allowed, "GET, HEAD, POST") || strings.Contains(allowed, "TRACE") {
 		t.Errorf("got Allow: %s, want the methods that the route serves", allowed)

@@ -23,13 +23,14 @@ func TestVersionOfTheLibrary(t *testing.T) {
 		{"main module", nil, "dev"}, // the program of this repository
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			if got := versionOf(&debug.BuildInfo{Deps: test.libraries}, true); got != test.want {
+			if got := versionOf(&debug.BuildInfo{Deps: test.libraries}, true); got != test.want { // true: info found
 				t.Errorf("got %q, want %q", got, test.want)
 			}
 		})
 	}
 }
 
+// Only a module that Go has downloaded has a checksum (Sum), and only its version counts.
 func TestVersionOfInstalledProgram(t *testing.T) {
 	t.Parallel()
 	for want, main := range map[string]debug.Module{
@@ -37,7 +38,7 @@ func TestVersionOfInstalledProgram(t *testing.T) {
 		"dev":   {Path: module, Version: "v1.2.3+dirty"},        // go build in a clone
 	} {
 		t.Run(want, func(t *testing.T) {
-			if got := versionOf(&debug.BuildInfo{Main: main}, true); got != want {
+			if got := versionOf(&debug.BuildInfo{Main: main}, true); got != want { // true: info found
 				t.Errorf("got %q, want %q", got, want)
 			}
 		})

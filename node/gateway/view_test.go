@@ -46,12 +46,14 @@ routes:
 		"Authorization", "secret",
 	}
 
+	// Without trusted_proxies, the forwarding headers have no effect.
 	direct := startRoutes(t, harness.StartUpstream(t), middleware, routes)
 	want := "http://" + direct.Addr + "/shop/form?a false 127.0.0.1 127.0.0.1 secret user:"
 	if got := direct.Get("/shop/form?a", balancer...).Header.Get("X-Seen"); got != want {
 		t.Errorf("from a client, the middleware saw %q, want %q", got, want)
 	}
 
+	// With it they count, except X-Real-IP: the address comes from X-Forwarded-For.
 	node := startRoutes(t, harness.StartUpstream(t), middleware, routes, "trusted_proxies: [127.0.0.1]")
 	form := node.Get("/shop/form?a", balancer...)
 	want = "https://shop.example/shop/form?a true 192.0.2.1 192.0.2.1 secret user:ann"
@@ -91,7 +93,7 @@ routes:
 			resp.CheckProblem(t, 400, "ambiguous-path")
 		}
 
-		// These reach the upstream: the first route allows its path, and the other paths have only one reading.
+		// These reach the upstream: /git/* allows ambiguous paths, and the other two have only one reading.
 		for _, path := range []string{"/git/group%2Fproject", "/100%25/a%20b.txt", "/.well-known/x"} {
 			nodetest.Received(t, node.Get(path))
 		}

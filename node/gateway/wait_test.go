@@ -91,7 +91,7 @@ routes:
 `))
 
 	// A long stream keeps the only permit.
-	openResponse(t, newClient(t, http1), "GET", node.URL("/queue?sse=1000&every_ms=1000"), "")
+	openResponse(t, newClient(t, http1), "GET", node.URL("/queue?sse=1000&every_ms=1000"), "") // for 1,000 s
 	// The stream has taken 1 of the 10 global tokens. Each request for /queue times out after 10 ms and must cost
 	// nothing, so 9 of the 20 for /other are admitted: fewer without the refund, and more with two.
 	admitted := 1

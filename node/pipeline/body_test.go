@@ -29,7 +29,7 @@ func TestSmallChunksDoNotDelayOthers(t *testing.T) {
 		conn:      &server.Conn{Conn: conn},
 		size:      -1, // unknown
 		maxBytes:  chunks,
-		noMinRate: true,
+		noMinRate: true, // the speed of the client is not the subject
 	}
 
 	// Another goroutine counts how often it gets the only CPU.
@@ -51,6 +51,7 @@ func TestSmallChunksDoNotDelayOthers(t *testing.T) {
 	isRead.Store(true)
 	other.Wait()
 
+	// About one turn for each chunk is expected. Half of that is slack for the scheduler.
 	if turns < chunks/2 {
 		t.Errorf("another goroutine had %d turns during %d chunks, want at least %d", turns, chunks, chunks/2)
 	}

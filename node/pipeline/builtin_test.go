@@ -30,6 +30,7 @@ func TestMetricsAreCollectedOnceAtATime(t *testing.T) {
 	pipeline := &Pipeline{options: Options{Options: routes.Options{Registry: registry, Now: time.Now}}}
 	app := newBuiltinApp(pipeline.builtinHandlers([]string{"/metrics"}))
 
+	// isAdmin makes each request collect afresh. On the data port, they would share a recent result.
 	var requests sync.WaitGroup
 	for range 4 {
 		requests.Go(func() {

@@ -84,6 +84,7 @@ func TestCORSPolicyReplacesTheHeadersOfTheUpstream(t *testing.T) {
 	f(oneOrigin, []string{app}, corsHeaders{allowOrigin: app, vary: "Origin"})
 	f(withCredentials, []string{app}, corsHeaders{allowOrigin: app, allowCredentials: "true", vary: "Origin"})
 
+	// Vary stays, so that a cache does not give this response to the allowed origin.
 	notAllowed := corsHeaders{vary: "Origin"}
 	f(withCredentials, []string{"https://evil.example"}, notAllowed)
 	f(withCredentials, []string{"null"}, notAllowed) // a sandboxed frame
@@ -92,7 +93,7 @@ func TestCORSPolicyReplacesTheHeadersOfTheUpstream(t *testing.T) {
 	f(withCredentials, []string{"http://app.example"}, notAllowed)
 	f(withCredentials, []string{"https://app.example:8443"}, notAllowed)
 	f(withCredentials, []string{"HTTPS://APP.EXAMPLE"}, notAllowed)
-	f(withCredentials, []string{app, "https://evil.example"}, notAllowed)
+	f(withCredentials, []string{app, "https://evil.example"}, notAllowed) // two Origin headers
 	f(withCredentials, []string{}, notAllowed)
 
 	f(anyOrigin, []string{"https://anyone.example"}, corsHeaders{allowOrigin: "*"})

@@ -31,6 +31,7 @@ routes: [{path: /, auth_required: true, respond: {}}]`)
 	var reader credentials
 	reader.begin(header, pipeline.Snapshot(), "")
 
+	// The measurement means something only if read finds all three.
 	got, err := reader.read(route)
 	hasAll := string(got.Authorization) == "Bearer x.y.z" &&
 		string(got.APIKey) == "the-key" &&

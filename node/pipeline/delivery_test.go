@@ -40,8 +40,9 @@ func TestClientHasGivenUpOnlyAfterWaitingForTheUpstream(t *testing.T) {
 			inQueue:     time.Second,
 			wantGivenUp: true,
 		},
-		{name: "a slow answer", route: usual, status: 404, took: long},
+		{name: "a slow answer", route: usual, status: 404, took: long},                 // the client has stayed for it
 		{name: "type-ahead", route: usual, status: 499, took: 1250 * time.Millisecond}, // less than 1.5 s
+		// Without a timeout, clients are expected to leave. In the next two cases, they have caused the wait.
 		{name: "a long poll", route: withTimeout(check.Unlimited("timeout_ms")), status: 499, took: long},
 		{name: "a caller above its limit", route: usual, status: 499, took: long, inQueue: long},
 		{name: "a slow upload", route: usual, status: 499, took: long, inBody: long},

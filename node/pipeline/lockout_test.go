@@ -112,7 +112,7 @@ func TestWrongCredentialsLockOutAClient(t *testing.T) {
 	t.Parallel()
 	node := startLoginTest(t)
 	verifiedBefore := node.validToken("alice")
-	node.expectStatus("/other", verifiedBefore, 200)
+	node.expectStatus("/other", verifiedBefore, 200) // the gateway now remembers this token
 
 	// The attacker uses up the limit of one route, and goes on. Up to its last attempt, other routes are not affected.
 	for range routeBurst {
@@ -147,11 +147,11 @@ func TestLargeCredentialsCountAsSeveralAttempts(t *testing.T) {
 	// lockout.
 	largeWrongToken := bearer("x.y." + strings.Repeat("z", attemptBytes))
 	for range maxAttempts / 2 {
-		node.expectStatus("/other", bearer(testAPIKey), 200)
+		node.expectStatus("/other", bearer(testAPIKey), 200) // an API key works throughout
 		node.expectStatus("/limited", largeWrongToken, 429)
 	}
 
-	node.expectStatus("/other", node.validToken("bob"), 429)
+	node.expectStatus("/other", node.validToken("bob"), 429) // locked out
 }
 
 // In the morning, everybody in an office has an expired token. These clients must learn that they have to log in again.

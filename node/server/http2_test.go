@@ -36,7 +36,7 @@ func TestUnreadHTTP2ResponsesCountAsConnections(t *testing.T) {
 
 	got := map[string]int{}
 	for i := range uint32(requests) {
-		stream := 2*i + 1
+		stream := 2*i + 1 // the streams of a client have odd IDs
 		got[getOverHTTP2(t, framer, stream)]++
 	}
 
@@ -46,6 +46,7 @@ func TestUnreadHTTP2ResponsesCountAsConnections(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 
+	// The end of the connection releases the client's count, and the places of the open rejections.
 	_ = conn.Close()
 	testutil.Eventually(t, "nothing is counted any more", func() bool {
 		return server.listener.limits.perClient.Used() == 0 && len(server.listener.rejects.sem) == 0
@@ -86,8 +87,9 @@ func getOverHTTP2(t *testing.T, framer *http2.Framer, id uint32) string {
 func TestShutdownAnswersLateHTTP2Connection(t *testing.T) {
 	t.Parallel()
 	server := startServer(t, defaultOptions)
-	late := dial(t, server.Addr())
+	late := dial(t, server.Addr()) // sends nothing yet
 
+	// Connections are accepted in order, so a response to this client shows that the server has accepted both.
 	early := dial(t, server.Addr())
 	_, _ = io.WriteString(early, http2Opening)
 	earlyFramer := http2.NewFramer(early, early)

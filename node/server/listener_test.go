@@ -21,7 +21,7 @@ func TestClientAboveMaxConnsWaitsForAConnectionToClose(t *testing.T) {
 	port := newServer(t, func(o *Options) { o.MaxConns = func() int { return 1 } }).port()
 	_, first := connectTo(t, port)
 
-	// A second client is not accepted.
+	// A second client is not accepted. The 200 ms are arbitrary: a wrong Accept would return at once.
 	dial(t, port.Addr().String())
 	accepted := make(chan net.Conn, 1)
 	go func() {
@@ -52,6 +52,7 @@ func TestRejectedConnectionsNeedNoFreeDescriptor(t *testing.T) {
 	_, first := connectTo(t, port) // reaches both limits
 
 	second := dial(t, port.Addr().String())
+	// Accept sends the rejection itself, and keeps waiting for a client that it can return.
 	var accepting sync.WaitGroup
 	accepting.Go(func() { _, _ = port.Accept() })
 	defer func() { // in this order: Accept ends with the listener
@@ -126,6 +127,7 @@ func TestClosingThePortLosesNoConnection(t *testing.T) {
 			for range 8 {
 				clients.Go(func() { connectUntilClosed(t, server.Addr()) })
 			}
+			// Any number would do that shows the clients in full swing.
 			testutil.Eventually(t, "the clients send requests", func() bool { return server.requests.Load() > 100 })
 
 			server.stop()

@@ -33,7 +33,7 @@ func TestUnreadResponseNeedsLittleMemory(t *testing.T) {
 		}
 	}
 	// The server's buffer is limited to 256 KiB (maxUnsent), and the client's adds to that. By default, the server's
-	// alone could take 4 MB.
+	// alone could take 4 MB. 1 MiB is a generous bound in between.
 	if written > 1<<20 {
 		t.Errorf("the kernel stores %d bytes, want at most 1 MiB", written)
 	}
@@ -170,8 +170,8 @@ func TestDisconnectOfQueuedRequestIsNoticedAtOnce(t *testing.T) {
 func TestDisconnectIsNoticedSoonInProportion(t *testing.T) {
 	t.Parallel()
 	tests := []struct{ leavesAfter, wantNoticedBy time.Duration }{
-		{800 * time.Millisecond, time.Second},
-		{time.Second, 1250 * time.Millisecond},
+		{800 * time.Millisecond, time.Second},  // the next tick of 250 ms
+		{time.Second, 1250 * time.Millisecond}, // a quarter later
 		{time.Minute, time.Minute + disconnectCheckMax},
 	}
 	for _, test := range tests {

@@ -84,10 +84,10 @@ func TestTLSRecordsAreSentTogether(t *testing.T) {
 		steps := []struct{ size, wantMaxWrites int }{
 			{size: 1, wantMaxWrites: 1},
 			{size: 5000, wantMaxWrites: 1},
-			{size: 1 << 20, wantMaxWrites: 15},   // instead of at least 64
+			{size: 1 << 20, wantMaxWrites: 15},   // 64 records make 13 batches; the rest is slack
 			{size: 16<<10 + 1, wantMaxWrites: 2}, // with CBC's larger overhead, the first record seems to be the last
-			{size: 64 << 10, wantMaxWrites: 1},
-			{size: 1, wantMaxWrites: 1},
+			{size: 64 << 10, wantMaxWrites: 1},   // four records
+			{size: 1, wantMaxWrites: 1},          // a small write is not held back after a batch either
 		}
 		for _, step := range steps {
 			sent := make([]byte, step.size)

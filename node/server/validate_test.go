@@ -10,6 +10,7 @@ import (
 // No header that the server accepts may be, for net/http, a chunked one with a Content-Length. That would allow request
 // smuggling.
 func FuzzValidateHeaderLines(f *testing.F) {
+	// A valid header, one with both framings, a folded line, and a line that ends without CR.
 	f.Add("Host: a\r\nContent-Length: 1\r\n\r\n")
 	f.Add("Host: a\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n")
 	f.Add("A: b\r\n c\r\n\r\n")

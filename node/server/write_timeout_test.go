@@ -85,7 +85,7 @@ func TestWriteWaitsWhileTheClientReceives(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				socket := socketToSlowClient(t, test.bytesPerSecond, test.stopAfter)
 				start := time.Now()
-				socket.setTimeout(socket.timeout)
+				socket.setTimeout(socket.timeout) // starts the 5 s
 
 				n, err := socket.Write(make([]byte, size))
 				took := time.Since(start).Round(100 * time.Millisecond)
@@ -144,6 +144,7 @@ func TestWriteAfterInterruptionFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		socket := socketToSlowClient(t, 5000, 20*time.Second) // would read all 100,000 bytes, fast enough
 		start := time.Now()
+		// The same socket inside a Conn, which is what a WebSocket writes to.
 		conn := &Conn{timed: timedSocket{
 			Conn:     socket.Conn,
 			openedAt: socket.openedAt,
@@ -183,7 +184,7 @@ func TestEachWriteHasTheWholeTimeout(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const neverReads = 0
 				socket := socketToSlowClient(t, 1, neverReads)
-				socket.renewTimeout()
+				socket.renewTimeout() // as the last write did
 				test.sinceLastWrite(socket)
 
 				start := time.Now()

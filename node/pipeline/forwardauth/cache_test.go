@@ -80,6 +80,7 @@ func TestStoreIsBounded(t *testing.T) {
 			fill(newCache(config.ForwardAuth{TTLS: 60}, store), answersPerService, headerBytes)
 		}
 
+		// A full store has maxBytes. A tenth more is slack, and the lower bound only shows that it keeps answers.
 		if got := testutil.LiveHeap() - before; got > maxBytes*11/10 || got < maxBytes/2 {
 			t.Errorf("with headers of %d bytes, the store has %d bytes, want about %d", headerBytes, got, maxBytes)
 		}

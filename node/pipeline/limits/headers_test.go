@@ -99,7 +99,7 @@ func TestRateLimitHeadersDescribeTheBucket(t *testing.T) {
 				RetryAfter: 3001 * time.Millisecond,
 				ResetAfter: 6 * time.Minute,
 			},
-			want:           numbers{quota: 500, window: 360, remaining: 0, reset: 4},
+			want:           numbers{quota: 500, window: 360, remaining: 0, reset: 4}, // RetryAfter, rounded up
 			wantRetryAfter: "4",
 		},
 	}

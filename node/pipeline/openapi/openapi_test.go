@@ -75,7 +75,8 @@ func generateAndDecode(t *testing.T, configuration string) (doc decodedDocument)
 	return doc
 }
 
-// A route that ends in /* serves two paths: its prefix, and all below it.
+// A route that ends in /* serves two paths: its prefix, and all below it. That * is called {path}, or {rest_of_path} if
+// the name is taken, and a * in the middle {part1}. /exact has a route without methods, so it gets all usual ones.
 func TestDocumentHasTheMethodsOfAllRoutesForAPath(t *testing.T) {
 	t.Parallel()
 
@@ -217,6 +218,7 @@ routes:
   - {path: "/api/orders/*", upstream: "http://orders", auth_required: true, require: {scope: "orders:read"}}
 `, 1))
 
+	// This route of config.yaml needs credentials, has a rate limit and an upstream. So all these errors can occur.
 	post := doc.Paths.Find("/api/users/{path}").Post
 	for _, status := range []int{401, 404, 405, 413, 429, 502, 503, 504} {
 		resp := post.Responses.Status(status)
@@ -253,6 +255,7 @@ func TestDocumentOfManyRoutesIsSmall(t *testing.T) {
 
 	size := len(generate(t, text.String()))
 
+	// The bound is a budget, about 6 kB for each route, and not a calculated size.
 	if size > 6<<20 {
 		t.Errorf("the document has %d bytes, want at most 6 MiB", size)
 	}
@@ -273,7 +276,7 @@ api_keys: [{name: a, hash: "sha256:000000000000000000000000000000000000000000000
 		{
 			name:   "both, or nothing",
 			config: jwt + apiKeys + `routes: [{path: /a, upstream: "http://a", auth_optional: true}]`,
-			want:   `[{"bearer":[]},{"apiKey":[]},{}]`,
+			want:   `[{"bearer":[]},{"apiKey":[]},{}]`, // in OpenAPI, {} means without credentials
 		},
 	}
 	for _, test := range tests {
@@ -289,6 +292,7 @@ api_keys: [{name: a, hash: "sha256:000000000000000000000000000000000000000000000
 	}
 }
 
+// The gateway cannot know what a middleware sends. In OpenAPI, the response "default" stands for any status.
 func TestMiddlewareCanRespondWithAnyStatus(t *testing.T) {
 	t.Parallel()
 	route := &config.Route{Path: []string{"/a"}, Access: config.Access{Middleware: []string{"a"}}}

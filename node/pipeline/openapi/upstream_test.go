@@ -90,6 +90,7 @@ func listOperations(t *testing.T, node *harness.Node, api string) (operations []
 // The upstream's document has its own paths. The published one must have those under which the route reaches them.
 func TestDocumentHasThePathsThatClientsUse(t *testing.T) {
 	t.Parallel()
+	// allBelow returns the three operations of shop, with path in place of /items.
 	allBelow := func(path string) []string {
 		return []string{"GET " + path, "GET " + path + "/{item-id}", "POST " + path}
 	}
@@ -103,7 +104,9 @@ func TestDocumentHasThePathsThatClientsUse(t *testing.T) {
 		{routes: `{name: shop, path: /items/*}`, want: allBelow("/items")},
 		{routes: `{name: shop, path: /*, hosts: [a.example]}`, want: allBelow("//a.example/items")},
 		{routes: stripShop, want: allBelow("/shop/items")},
+		// An upstream that knows its public prefix names it as its server. It must not be added twice.
 		{server: `{url: /shop}`, routes: stripShop, want: allBelow("/shop/items")},
+		// Otherwise, the server's path comes before each path at the upstream. Its host does not matter.
 		{server: `{url: v1/}`, routes: stripShop, want: allBelow("/shop/v1/items")},
 		{
 			server: `{url: "http://internal:8000/{v}", variables: {v: {default: v1}}}`,
@@ -111,7 +114,7 @@ func TestDocumentHasThePathsThatClientsUse(t *testing.T) {
 			want:   allBelow("/shop/v1/items"),
 		},
 		{
-			server: `{url: /v1}`,
+			server: `{url: /v1}`, // the route's upstream adds /v1, so clients do not
 			routes: `{name: shop, path: /shop/*, strip_prefix: /shop, upstream: "${UPSTREAM}/v1"}`,
 			want:   allBelow("/shop/items"),
 		},
@@ -210,6 +213,7 @@ routes:
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
+	// A name that is not in the index has no document.
 	node.Get("/openapi.json?api=other").CheckProblem(t, 404, "no-route")
 }
 
@@ -255,7 +259,7 @@ routes:
 
 		expect("far", 403)                           // the test's address is not in 10.0.0.0/8
 		expect("scope", 403, "Authorization", token) // the token lacks the scope
-		expect("code", 403)
+		expect("code", 403)                          // the middleware refuses
 
 		expect("token", 200, "Authorization", token)
 		expect("token", 401) // although it is cached now
@@ -265,6 +269,7 @@ routes:
 		expect("token", 401, "Authorization", "Bearer 2")
 		expect("token", 429, "Authorization", "Bearer 3")
 
+		// The authorization service is asked about the public URL of the document, and wants the cookie.
 		expect("sso", 200, "Cookie", "session=1")
 		expect("sso", 401)
 	})
@@ -273,6 +278,8 @@ routes:
 		config := configFile(routes, "builtin: {docs: admin, openapi: admin}")
 		node := harness.StartWithMiddleware(t, config, handlers, upstream)
 
+		// The data port has no documents now. The admin port shows even the one that a middleware refuses, and
+		// its index switches off "Try it out".
 		node.Get("/openapi.json?api=token", "Authorization", token).CheckProblem(t, 404, "no-route")
 		for query, want := range map[string]string{"api=code": "/code/items", "index": `"try_it_out":false`} {
 			if got := node.AdminRequest("GET", "/openapi.json?"+query, "").Body; !strings.Contains(got, want) {

@@ -35,7 +35,7 @@ func TestFloodIsSampledAndEvictsNoOtherKind(t *testing.T) {
 	if len(got) != 5+1 {
 		t.Fatalf("kept %+v, want five of the flood, and the earlier refusal", got)
 	}
-	if newest := got[0]; newest.Count != 1 {
+	if newest := got[0]; newest.Count != 1 { // each user has an entry of its own
 		t.Errorf("the newest entry is %+v, want a count of 1", newest)
 	}
 	if oldest := got[5]; oldest.Cause != "expired" || oldest.Node != "node-1" {
@@ -88,6 +88,7 @@ func TestMergeAddsUpRepetitions(t *testing.T) {
 	}
 }
 
+// Each case also has a cause with a URL, whose path and query must be hidden.
 func TestMaskHidesSecretsAndCleansThePath(t *testing.T) {
 	t.Parallel()
 	const (
@@ -113,6 +114,7 @@ func TestMaskHidesSecretsAndCleansThePath(t *testing.T) {
 	}
 }
 
+// BenchmarkFlood adds 100,000 refusals of one kind for each simulated second, so nearly all miss the sample.
 func BenchmarkFlood(b *testing.B) {
 	var log Log
 	b.ReportAllocs()

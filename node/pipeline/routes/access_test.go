@@ -20,6 +20,7 @@ var accessExamples = map[string]string{
 	"deny":          `deny: ["10.0.0.0/8"]`,
 	"middleware":    `middleware: [tenant]`,
 
+	// other_settings is no key. It shows that different settings make different rules.
 	"middleware_settings": `middleware: [key], middleware_settings: {key: {key: a}}`,
 	"other_settings":      `middleware: [key], middleware_settings: {key: {key: b}}`,
 }
@@ -74,6 +75,7 @@ routes:
 			decidesAlone := route.Access.Middleware == nil && route.Access.AuthService == nil
 			expect("can replace", route.rules.CanReplace(other.rules), areTwins && decidesAlone)
 
+			// Every route is as strict as an open one, and every route with a login as strict as one with only a login.
 			otherIsOpen := other.Label == "/public" || other.Config.AuthOptional
 			otherOnlyNeedsLogin := strings.HasSuffix(other.Label, "/auth_required")
 			wantAsStrict := areTwins || otherIsOpen || (otherOnlyNeedsLogin && route.Config.AuthRequired)

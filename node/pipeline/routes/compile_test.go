@@ -35,7 +35,7 @@ func TestCompilingGrowsLinearly(t *testing.T) {
 	few := allocations(200)
 	many := allocations(2000)
 
-	if many > 11*few {
+	if many > 11*few { // ten times, and a tenth as slack
 		t.Errorf("%.0f allocations for 200 routes, %.0f for 2,000, want at most 11 times as many", few, many)
 	}
 }

@@ -36,7 +36,7 @@ func TestNoteAnnouncesGuardedMethods(t *testing.T) {
 			wantNote: "/items/*",
 		},
 		{
-			name: "below an open path",
+			name: "below an open path", // /items does not match the request, so the note names /*
 			routes: `
   - {path: /items/*, methods: [GET], auth_required: true, require: {scope: read}}
   - {path: /items}
@@ -62,7 +62,7 @@ func TestNoteAnnouncesGuardedMethods(t *testing.T) {
 			wantNote: "such as PROPFIND",
 		},
 		{
-			name: "fixed refusal",
+			name: "fixed refusal", // a fixed error guards its path like an access rule
 			routes: `
   - {path: [/a, /b], methods: [GET], respond: {status: 404}}
   - {path: /*}`,
@@ -70,7 +70,7 @@ func TestNoteAnnouncesGuardedMethods(t *testing.T) {
 			wantNote: "/a",
 		},
 		{
-			name: "other middleware settings",
+			name: "other middleware settings", // the same middleware without the settings is another rule
 			routes: `
   - {path: /a, methods: [GET], middleware: [key], middleware_settings: {key: {key: a}}}
   - {path: /*, middleware: [key]}`,
@@ -114,14 +114,14 @@ func TestNoteAnnouncesGuardedMethods(t *testing.T) {
 			request: "POST /users",
 		},
 		{
-			name: "a route for the method on all hosts",
+			name: "a route for the method on all hosts", // it names POST and the same path, so it is meant for this
 			routes: `
   - {path: /a, hosts: [shop.example], methods: [GET], auth_required: true}
   - {path: /a, methods: [POST]}`,
 			request: "POST /a",
 		},
 		{
-			name: "public reading",
+			name: "public reading", // a route without GET guards only the methods that it lists
 			routes: `
   - {path: /a, methods: [POST], auth_required: true}
   - {path: /*}`,
@@ -146,6 +146,7 @@ routes:`+test.routes)
 				t.Errorf("%s: got the error %v, want one of a guard: %t", test.request, err, wantGuarded)
 			}
 
+			// Only the notes about guards mention a 405.
 			notes := slices.DeleteFunc(cfg.Notes(), func(note string) bool { return !strings.Contains(note, "405") })
 			if !wantGuarded && len(notes) > 0 {
 				t.Errorf("got %q, want no note", notes)

@@ -10,7 +10,7 @@ func TestBulkheadNameDoesNotDependOnTheOrderOfUpstreams(t *testing.T) {
 
 	got := BulkheadName(primaries, backups)
 
-	if want := "a:80+b:80+c:80"; got != want {
+	if want := "a:80+b:80+c:80"; got != want { // sorted, and each only once
 		t.Errorf("BulkheadName(%q, %q) is %q, want %q", primaries, backups, got, want)
 	}
 }
