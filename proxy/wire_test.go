@@ -60,6 +60,7 @@ func TestResponsesReachTheClientOnAReusableConnection(t *testing.T) {
 		wantBody   string
 	}{
 		{name: "a known length", method: "GET", response: okResponse, wantLength: "2", wantBody: "ok"},
+		// These three have no body, so the gateway must not wait for one.
 		{name: "HEAD", method: "HEAD", response: "HTTP/1.1 200 OK\r\nContent-Length: 42\r\n\r\n", wantLength: "42"},
 		{name: "304", method: "GET", response: "HTTP/1.1 304 Not Modified\r\nETag: x\r\n\r\n"},
 		{name: "204", method: "GET", response: "HTTP/1.1 204 No Content\r\n\r\n"},
@@ -114,7 +115,8 @@ func TestResponsesReachTheClientOnAReusableConnection(t *testing.T) {
 	}
 }
 
-// An upstream could resolve these to a path of another route, such as /admin.
+// An upstream could resolve these to a path of another route, such as /admin. The last one has no dots, but a NUL,
+// which only attacks contain.
 func TestPathsWithDotSegmentsAreNotForwarded(t *testing.T) {
 	t.Parallel()
 	upstream := startUpstream(t, always(okResponse))

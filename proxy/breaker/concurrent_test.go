@@ -41,6 +41,7 @@ func TestConcurrentUseLeavesNoBreakerStuck(t *testing.T) {
 		receiver.Add(Backend{Name: backend, Config: config}),
 	}
 
+	// Four clients cycle through the results, while a fifth goroutine does all the rest. The counts are arbitrary.
 	results := []Result{Neutral, Success, Failure}
 	var running sync.WaitGroup
 	for client := range 4 {

@@ -78,7 +78,7 @@ func TestOrderCopiesAndPathOfMessagesDoNotMatter(t *testing.T) {
 		if len(want) < 50 { // a report has about 45 bytes, so this asks for two
 			t.Fatalf("seed %d: the state has only %d bytes, so there is little to compare", seed, len(want))
 		}
-		for range 3 {
+		for range 3 { // other random deliveries of the same messages
 			if got := stateAfterRandomDelivery(); !bytes.Equal(got, want) {
 				t.Fatalf("seed %d: got the state %x, and before it %x", seed, got, want)
 			}
@@ -138,7 +138,7 @@ func TestMergeRejectsInvalidMessages(t *testing.T) {
 	f("empty", nil, "truncated")
 	f("version 0", []byte{0}, "no version")
 	f("no backend", encodeMessage("", "a", &peerReport{}), "1 to 512 bytes, got 0")
-	f("a long backend", encodeMessage(strings.Repeat("x", 513), "a", &peerReport{}), "got 513")
+	f("a long backend", encodeMessage(strings.Repeat("x", 513), "a", &peerReport{}), "got 513") // one byte too many
 
 	tooManyProbes := openReport()
 	tooManyProbes.attempt = maxAttempt + 1
@@ -170,7 +170,7 @@ func TestMergeKeepsTheValidEntryAfterAnInvalidOne(t *testing.T) {
 func TestMergeSkipsUnknownEntries(t *testing.T) {
 	t.Parallel()
 	unknownReport := openReport()
-	unknownReport.kind = reportKindCount
+	unknownReport.kind = reportKindCount // the first number that is no known kind
 	message := wire.AppendBytes([]byte{wire.Version + 1}, "\x63an entry of kind 99")
 	message = appendReport(message, "other", "a", unknownReport, testStart)
 	message = appendReport(message, backend, "a", openReport(), testStart)
@@ -188,6 +188,7 @@ func TestTimesInMessagesAreBounded(t *testing.T) {
 	t.Parallel()
 	nodeA := newTestCluster(t, "a", "b").node("a")
 	farAhead := testStart.Add(1000 * time.Hour)
+	// The report of a peer that has opened its breaker. Only its two times are faulty; the numbers are arbitrary.
 	report := &peerReport{
 		version:    1,
 		kind:       reportOpen,
@@ -255,7 +256,8 @@ func TestRenewedReportsAreBatchedIntoPackets(t *testing.T) {
 	clock.Advance(reportTTL / 2)
 	group.Tick()
 
-	// 100 reports of about 45 bytes fill about 8 packets of 600 bytes.
+	// 100 reports of about 45 bytes fill about 8 packets of 600 bytes. Both bounds are slack: without batches, there
+	// would be 100 messages.
 	if len(sizes) < 5 || len(sizes) > 30 {
 		t.Fatalf("got %d messages, want 5 to 30", len(sizes))
 	}
@@ -264,7 +266,7 @@ func TestRenewedReportsAreBatchedIntoPackets(t *testing.T) {
 	}
 }
 
-// No message causes a panic. After a valid one, the group's state is valid too, and its breaker still works.
+// No message causes a panic. After a valid one, the group can merge its own state, which changes nothing.
 func FuzzMerge(f *testing.F) {
 	f.Add(encodeMessage(backend, "b", &peerReport{
 		version:    3,
@@ -288,6 +290,7 @@ func FuzzMerge(f *testing.F) {
 			t.Error("merging its own state has changed the group")
 		}
 
+		// These must not panic on what the message has stored.
 		if ticket, ok := breaker.Admit(); ok {
 			breaker.Done(ticket, Failure)
 		}
@@ -314,7 +317,7 @@ func TestEarlierExpiryOfTwoCopiesWins(t *testing.T) {
 	mustMerge(t, nodeC.group, delayed)
 	cluster.exchangeStates(nodeB, nodeC)
 
-	cluster.advance(reportTTL * 2 / 3)
+	cluster.advance(reportTTL * 2 / 3) // b's copy expires now; the delayed one would last another third
 	nodeC.expectReport("a", reportNone)
 }
 

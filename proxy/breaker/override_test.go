@@ -24,8 +24,8 @@ func TestReplacedOverrideDoesNotReturn(t *testing.T) {
 			cluster.network.Isolate("b")
 			nodeA.override(ForceOpen, time.Minute)
 			cluster.clock.Advance(partition)
-			cluster.advance(time.Second) // with a tick
-			cluster.expectStates(Closed, Open)
+			cluster.advance(time.Second)       // with a tick
+			cluster.expectStates(Closed, Open) // a's minute is over, and b still has the old override
 
 			cluster.exchangeStates(nodeB, nodeA)
 			cluster.expectStates(Closed, Closed)
@@ -57,7 +57,7 @@ func TestOverrideThatArrivesBeforeItsBackendAppliesAndEndsOnTime(t *testing.T) {
 	// After 30 s, a new node loads the override. It has not resolved the backend yet.
 	cluster.advance(30 * time.Second)
 	nodeB := cluster.join("b")
-	nodeB.Release()
+	nodeB.Release() // removes the breaker that join has added
 	cluster.exchangeStates(nodeA, nodeB)
 
 	// It does so a second before the minute is over.
@@ -112,6 +112,7 @@ func TestOverridesAreBounded(t *testing.T) {
 	t.Parallel()
 	cluster := newTestCluster(t, "a")
 	node := cluster.node("a")
+	// An override needs a known backend. After the release, only the override keeps that backend in the group.
 	overrideAndRelease := func(name string) error {
 		defer node.addBackend(name).Release()
 		_, err := node.group.Override(name, ForceOpen, time.Minute)
@@ -156,7 +157,7 @@ func TestIsOpenHoldsUntilAProbeIsLongOverdue(t *testing.T) {
 	cluster.clock.Advance(maxProbeDelay) // a minute
 	expectIsOpen("no request has come since then", false)
 
-	node.begin()
+	node.begin() // this request becomes the probe
 	expectIsOpen("during the probe", true)
 
 	node.override(ForceClosed, time.Minute)

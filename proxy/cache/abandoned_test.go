@@ -39,7 +39,7 @@ func TestLastClientStaysUntilItsFetchHasEnded(t *testing.T) {
 
 			began := time.Now()
 			var resp fasthttp.Response
-			proxy.cache.Lookup(req, &resp)
+			proxy.cache.Lookup(req, &resp) // finds nothing, but must precede Fetch
 			proxy.cache.Fetch(ctx, req, &resp)
 			return time.Since(began)
 		}

@@ -21,6 +21,7 @@ import (
 // upstream is down. The Origin header selects a variant.
 func TestNobodyKeepsAResponseOutOfTheCache(t *testing.T) {
 	t.Parallel()
+	// Both may be served stale for an hour: the first by its own directive, the second by the policy.
 	for _, cacheControl := range []string{"public, max-age=0, stale-if-error=3600", "max-age=5"} {
 		usualResponse := okWith("Cache-Control: " + cacheControl)
 		for _, attackersResponse := range []string{usualResponse, "400 Bad Request", okWith("Set-Cookie: a=b")} {
@@ -93,6 +94,7 @@ Accept-Language: fr`)
 	if got, want := string(received.Peek("Accept-Language")), "de,it,en,fr"; got != want {
 		t.Errorf("the upstream got Accept-Language: %s, want %s", got, want)
 	}
+	// fasthttp cannot parse this cookie. It must survive the copying of the header.
 	if got, want := string(received.Peek("Cookie")), `a={"b":1}`; got != want {
 		t.Errorf("the upstream got Cookie: %s, want it unchanged: %s", got, want)
 	}
@@ -203,7 +205,7 @@ func TestNobodyWaitsAgainForABodyThatWasTooLarge(t *testing.T) {
 			if client.took != time.Second {
 				t.Errorf("client %d got its header after %s, want the upstream's latency of 1s", i, client.took)
 			}
-			client.readBody()
+			client.readBody() // lets its request end
 		}
 	})
 }
@@ -217,8 +219,10 @@ func TestRevalidatedResponsesStayPersonal(t *testing.T) {
 		headerOf304 string
 		wantCookie  string
 	}{
+		// The stored Vary must still apply, so the response remains for ann alone.
 		{name: "a Vary without Authorization", storedVary: "Vary: Authorization", headerOf304: "Vary: Origin"},
 		{
+			// Only ann gets the cookie. Such a 304 is not stored, so the response stays stale.
 			name:        "a cookie",
 			storedVary:  "Vary: Origin",
 			headerOf304: "Set-Cookie: session=ann",
@@ -287,7 +291,7 @@ func TestHangingPrivateResponseDelaysOtherUsersOnlyOnce(t *testing.T) {
 			}
 
 			hanging.wait()
-			time.Sleep(time.Hour)
+			time.Sleep(time.Hour) // the cache must remember beyond the minute of hit-for-pass
 		}
 	})
 }
@@ -297,7 +301,7 @@ func TestVisitorsShareOneRequestAfterTheErrorOfOneClient(t *testing.T) {
 	t.Parallel()
 	expectVisitors := func(t *testing.T, proxy *gateway, requests *atomic.Int32, want outcomes) {
 		t.Helper()
-		requests.Store(0)
+		requests.Store(0) // only the visitors' requests count
 		if got := waitForAll(startMany(t, proxy, 20, "GET /")); got != want {
 			t.Errorf("the visitors got %+v, want %+v", got, want)
 		}
@@ -322,7 +326,7 @@ func TestVisitorsShareOneRequestAfterTheErrorOfOneClient(t *testing.T) {
 			defer proxy.cache.Close()
 			requests := delayUpstream(proxy, time.Second)
 			send(t, proxy, "GET /")
-			time.Sleep(time.Minute)
+			time.Sleep(time.Minute) // the response becomes stale
 
 			send(t, proxy, "GET /", upstreamSends("400 Bad Request"))
 
@@ -366,6 +370,7 @@ func TestHangIsNoticedWhenClientsGiveUp(t *testing.T) {
 				time.Sleep(time.Second) // the response becomes stale
 
 				hanging := start(t, proxy, "GET /", cookieThatHangs)
+				// The mark lasts as long as the client has waited, so it still holds a second after the disconnect.
 				time.Sleep(test.givesUpAfter)
 				hanging.disconnect()
 				time.Sleep(time.Second)
@@ -379,6 +384,7 @@ func TestHangIsNoticedWhenClientsGiveUp(t *testing.T) {
 	}
 }
 
+// A purged response must not come back as the stale response of requests that had found it before the purge.
 func TestPurgedResponseReplacesNoError(t *testing.T) {
 	t.Parallel()
 	f := func(name, cacheControl string) {
@@ -387,7 +393,7 @@ func TestPurgedResponseReplacesNoError(t *testing.T) {
 				proxy := newStaleIfErrorGateway(respondOrHang(cacheControl))
 				defer proxy.cache.Close()
 				send(t, proxy, "GET /")
-				time.Sleep(time.Second)
+				time.Sleep(time.Second) // the response becomes stale
 
 				// The stale response is purged while two requests are on their way to a timeout.
 				clients := startMany(t, proxy, 2, "GET /", cookieThatHangs)

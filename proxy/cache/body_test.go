@@ -135,7 +135,7 @@ func TestStreamedBodyIsSharedOnlyIfItCanBeStored(t *testing.T) {
 			upstream:        &pausingUpstream{cacheControl: "max-age=86400", contentLength: unknownLength},
 			maxBody:         79_999,
 			wantSecond:      cache.Miss,
-			wantMaxRequests: 3,
+			wantMaxRequests: 3, // one for each client; the third is slack
 		},
 		{
 			name: "the last byte is missing",
@@ -180,7 +180,7 @@ func TestStreamedBodyIsSharedOnlyIfItCanBeStored(t *testing.T) {
 					t.Errorf("the leader got %d bytes after %s (error %v), want 10 at once", n, leader.took, err)
 				}
 
-				time.Sleep(time.Second)
+				time.Sleep(time.Second) // the second half is still 29 s away
 				second := send(t, proxy, "GET /")
 				if second.outcome != test.wantSecond {
 					t.Errorf("the second client got a %s, want a %s", second.outcome, test.wantSecond)
@@ -201,8 +201,8 @@ func TestStreamedBodyIsSharedOnlyIfItCanBeStored(t *testing.T) {
 				}
 
 				leader.closeBody()
-				leader.closeBody() // a second time must be harmless
-				proxy.cache.Close()
+				leader.closeBody()  // a second time must be harmless
+				proxy.cache.Close() // waits for the fetches to end
 				upstream.expectBodiesClosed(t)
 				if got := upstream.requests(); got > test.wantMaxRequests {
 					t.Errorf("the upstream got %d requests, want at most %d", got, test.wantMaxRequests)
@@ -233,7 +233,7 @@ func TestDisconnectEndsTheReadOfASilentBodyAndAbortsTheFetch(t *testing.T) {
 					_, err := io.Copy(io.Discard, client.response.BodyStream())
 					readErr <- err
 				}()
-				synctest.Wait()
+				synctest.Wait() // until the read blocks
 
 				client.disconnect()
 
@@ -266,7 +266,7 @@ func TestResponseWithTrailersIsPassedOnButNotStored(t *testing.T) {
 			})
 			defer proxy.cache.Close()
 
-			for i := range 2 {
+			for i := range 2 { // the second request would be a hit if the first response were stored
 				client := send(t, proxy, "GET /")
 				body := client.readBody()
 				trailer := client.header("X-Checksum")
@@ -379,6 +379,7 @@ func TestCacheReceivesBodiesThatNoClientReads(t *testing.T) {
 
 		// Clients come at 40, 80 and 120 s. The second one finds the response stale, and starts a revalidation.
 		time.Sleep(40*time.Second - first.took)
+		// Their ETag does not match, so they get the body. The revalidation has ended before the third one comes.
 		for _, want := range []cache.Outcome{cache.Hit, cache.Stale, cache.Hit} {
 			client := send(t, proxy, "GET /", `If-None-Match: "b"`)
 			if client.outcome != want || client.err != nil || client.status() != 200 {
@@ -499,7 +500,7 @@ func TestBodiesThatAreBeingSentUseAQuarterOfTheMemory(t *testing.T) {
 
 	// A client that leaves makes room for another body.
 	hits[19].closeBody()
-	if got := send(t, proxy, "GET /24").outcome; got != cache.Hit {
+	if got := send(t, proxy, "GET /24").outcome; got != cache.Hit { // one of the five that found no room
 		t.Errorf("there is memory again, but the next client got a %s", got)
 	}
 }
@@ -521,7 +522,7 @@ func TestNobodyWaitsForABodyOfSomebodyElse(t *testing.T) {
 		if leader.took != time.Second || waiter.took != 2*time.Second {
 			t.Errorf("the leader waited %s and the waiter %s, want 1s and 2s", leader.took, waiter.took)
 		}
-		leader.readBody()
+		leader.readBody() // lets both requests end
 		waiter.readBody()
 	})
 }

@@ -52,7 +52,7 @@ func FuzzRange(f *testing.F) {
 	f.Add("bytes=9999999999999999999-", 0)
 
 	f.Fuzz(func(t *testing.T, value string, size int) {
-		size = max(size, 0) % (1 << 30)
+		size = max(size, 0) % (1 << 30) // any size from 0 to below 1 GiB
 
 		from, to, isValid := parseRange([]byte(value), size)
 

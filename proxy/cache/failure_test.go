@@ -23,6 +23,7 @@ func TestWaitersSendNoRequestsOfTheirOwnToAHangingUpstream(t *testing.T) {
 		defer proxy.cache.Close()
 		requests := delayUpstream(proxy, time.Minute+time.Millisecond)
 
+		// The waiters come a second after the leader, so they see its failure before their own MaxWait is over.
 		clients := []*client{start(t, proxy, "GET /")}
 		time.Sleep(time.Second)
 		for range 100 {
@@ -53,8 +54,9 @@ func TestStaleResponsesEndWhenTheUpstreamResponds(t *testing.T) {
 			return respondOK("Cache-Control: public, max-age=1")(r, resp)
 		})
 		defer proxy.cache.Close()
+		// All requests have credentials, because the cache marks failures separately for those with and without.
 		send(t, proxy, "GET /", "Authorization: a")
-		time.Sleep(time.Second)
+		time.Sleep(time.Second)                                // the response becomes stale
 		send(t, proxy, "GET /", "Authorization: a", "Hang: 1") // marks the upstream as failing for as long as it hangs
 
 		stale := 0
@@ -115,7 +117,7 @@ func TestUsersWithErrorsAreCollapsedOnce(t *testing.T) {
 
 		waitBehindHangingUser() // the first time, the cache cannot know
 
-		for round := range 2 {
+		for round := range 2 { // twice: the errors of one round must not undo what the cache has learned
 			if waited := waitBehindHangingUser(); waited > 0 {
 				t.Errorf("round %d: the other user waited %s, want no wait", round, waited)
 			}
@@ -139,7 +141,7 @@ func TestHangOfABusyResponseIsNoticed(t *testing.T) {
 		})
 		defer proxy.cache.Close()
 		send(t, proxy, "GET /")
-		time.Sleep(time.Second)
+		time.Sleep(time.Second) // the response becomes stale
 
 		// One visitor comes each second, and gives up after 10 s. From 5 s on (minDisconnectTime), that counts as a
 		// failure of the upstream.
@@ -170,7 +172,7 @@ func TestCacheableErrorReplacesAnExpiredResponse(t *testing.T) {
 		time.Sleep(2 * time.Hour) // the gateway allows stale responses for one hour
 
 		misses := 0
-		for range 100 {
+		for range 100 { // the first request stores the 503, and the others get it from the cache
 			client := send(t, proxy, "GET /", upstreamSends("503 Service Unavailable", "Cache-Control: max-age=600"))
 			if client.outcome != cache.Hit {
 				misses++
@@ -204,7 +206,7 @@ func TestEndlessStreamsLeaveMemoryForResponses(t *testing.T) {
 		})
 		defer proxy.cache.Close()
 		var watchers []*client
-		for range 20 {
+		for range 20 { // well above those eight
 			watchers = append(watchers, sendAndSettle(t, proxy, "GET /watch"))
 		}
 
@@ -266,7 +268,7 @@ func TestStaleResponseReplacesAnUpstreamThatFailsInTheBody(t *testing.T) {
 
 				isBroken.Store(true)
 				var clients []*client
-				for range 100 {
+				for range 100 { // for 200 s, so the last client comes long after the first wait has ended
 					time.Sleep(2 * time.Second)
 					clients = append(clients, start(t, proxy, "GET /"))
 				}
@@ -293,7 +295,8 @@ func TestQuickErrorHidesNoHang(t *testing.T) {
 		time.Sleep(time.Second)                           // the response becomes stale
 		sendAndSettle(t, proxy, "GET /", cookieThatHangs) // its timeout marks the upstream as failing
 
-		// The Origin selects a variant that is not stored, so these requests reach the upstream.
+		// The Origin selects a variant that is not stored, so these requests reach the upstream. They have a cookie,
+		// because failures are marked separately for requests with credentials. Only the second 400 can be stored.
 		for _, rejection := range []string{"400 Bad Request", "400 Bad Request\nCache-Control: public, max-age=60"} {
 			sendAndSettle(t, proxy, "GET /", "Cookie: bad", "Origin: https://evil.example", upstreamSends(rejection))
 		}

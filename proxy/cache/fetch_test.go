@@ -92,6 +92,7 @@ func TestRequestsForAResponseThatCannotBeSharedCollapseOnlyOnce(t *testing.T) {
 		headers      []string
 		staleIfError time.Duration
 	}{
+		// Neither an ETag nor the permission to serve stale responses may make these shared.
 		{name: "private", headers: []string{"Cache-Control: private", `ETag: "a"`}},
 		{name: "no-cache", headers: []string{"Cache-Control: no-cache", `ETag: "a"`}},
 		{name: "no lifetime", headers: []string{"Cache-Control:"}, staleIfError: time.Hour},
@@ -170,7 +171,7 @@ func TestUserWithAPrivateResponseDoesNotAffectGuests(t *testing.T) {
 		if got := send(t, proxy, "GET /").readBody(); got != "public" {
 			t.Errorf("a later guest got %q, want the public body", got)
 		}
-		expectRequests(t, &guestRequests, 2)
+		expectRequests(t, &guestRequests, 2) // the first guest's and the later one's
 	})
 }
 
@@ -255,7 +256,7 @@ func TestNobodyWaitsForAHangingUpstreamAfterItsFirstTimeout(t *testing.T) {
 			}
 			time.Sleep(100 * time.Millisecond)
 		}
-		if probes := requests.Load() - 2; probes < 1 || probes > 3 {
+		if probes := requests.Load() - 2; probes < 1 || probes > 3 { // two, at 0 and 30 s; one either way is slack
 			t.Errorf("the upstream got %d probes in 55 s, want one every 30 s", probes)
 		}
 
@@ -335,7 +336,7 @@ func TestEachVariantIsFetchedOnce(t *testing.T) {
 				t.Errorf("got the language %q, want %q", got, want)
 			}
 		}
-		expectRequests(t, requests, 3)
+		expectRequests(t, requests, 3) // one for each language
 	})
 }
 
@@ -389,9 +390,9 @@ func TestPanicInFetchIsAnError(t *testing.T) {
 			}
 
 			var resp fasthttp.Response
-			responses.Lookup(req, &resp)
+			responses.Lookup(req, &resp) // finds nothing, but must precede Fetch
 			err := responses.Fetch(t.Context(), req, &resp).Err
-			if err == nil {
+			if err == nil { // a panic in the body shows only when that is read
 				_, err = io.ReadAll(resp.BodyStream())
 			}
 

@@ -157,11 +157,13 @@ func TestEachNodeAppliesAPurgeOnce(t *testing.T) {
 				cluster, sender, receiver := startTwoNodes(t)
 				receiver.store("/items/1", "/items/2", "/items/3")
 
+				// The tags select items 1 and 3. No response has the tag "z".
 				sender.shared.Publish(sender.purge(cache.Purge{Tags: []string{"z", "3", "1"}}))
 				deliver(cluster, sender, receiver)
 				receiver.expectHits("/items/2")
 
-				// Anti-entropy repeats the purge, which must not remove a newer response.
+				// Anti-entropy repeats the purge, also back to its sender and from there again. It must not remove a
+				// newer response.
 				receiver.store("/items/1")
 				receiver.syncFrom(sender)
 				sender.syncFrom(receiver)
@@ -237,7 +239,7 @@ func TestStartingNodeSkipsEarlierPurges(t *testing.T) {
 		for range 300 { // more than the 256 that the cluster keeps
 			sender.purge(cache.Purge{All: true})
 		}
-		advance(time.Second)
+		advance(time.Second) // so that the purges are older than the newcomer
 
 		newcomer := cluster.join("newcomer")
 		newcomer.store("/items/1", "/items/2")
@@ -280,6 +282,7 @@ func TestNodeThatHasMissedAnEvictedPurgeFlushesItsCache(t *testing.T) {
 		purgesOnReceiver int
 		wantHits         []string
 	}{
+		// With the purge of item 1, these are exactly 256.
 		{name: "all purges are kept", purgesOnSender: 255, wantHits: []string{"/items/2", "/items/3"}},
 		{name: "later purges of the sender evict it", purgesOnSender: 1000, wantHits: []string{"/items/3"}},
 		{name: "later purges of the receiver evict it", purgesOnReceiver: 256, wantHits: []string{"/items/3"}},
@@ -293,7 +296,7 @@ func TestNodeThatHasMissedAnEvictedPurgeFlushesItsCache(t *testing.T) {
 
 				// During a partition, item 1 is purged. Unrelated purges follow.
 				sender.purge(cache.Purge{Tag: "1"})
-				advance(time.Second)
+				advance(time.Second) // so that this purge is the oldest
 				for i := range test.purgesOnSender {
 					sender.purge(cache.Purge{Tag: fmt.Sprint("other", i)})
 				}
@@ -328,7 +331,7 @@ func TestInvalidationsReachOtherNodesInBatches(t *testing.T) {
 				time.Sleep(time.Millisecond)
 			}
 		}
-		advance(time.Second)
+		advance(time.Second) // until the last batch is sent
 
 		messages := sender.takeSent()
 		if len(messages) > 11 { // one every 100 ms, from the start of the second to its end
@@ -363,6 +366,7 @@ func TestDroppedInvalidationsMarkResponsesAsStale(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		_, sender, receiver := startTwoNodes(t)
+		// The receiver has every 25th of the 5,000 URLs that will fit into the message.
 		for i := 0; i < 5000; i += 25 {
 			receiver.store(fmt.Sprint("/burst/", i))
 		}
@@ -380,6 +384,7 @@ func TestDroppedInvalidationsMarkResponsesAsStale(t *testing.T) {
 		if got := sender.cache.Stats().DroppedInvalidations; got != 10 {
 			t.Errorf("%d invalidations were dropped, want 10", got)
 		}
+		// The message removes the 200. Item 1's invalidation was dropped, so it stays, but is marked as stale.
 		if got := receiver.cache.Stats().URLs; got != 1 {
 			t.Errorf("%d responses are left, want only item 1", got)
 		}
@@ -414,6 +419,7 @@ func TestLostInvalidationMarksResponsesAsStale(t *testing.T) {
 		receiver.receive(sender.post("/other"))
 		receiver.store("/items/3")
 	})
+	// The program that owns the cache calls MarkStale when a node has disappeared.
 	f("by the owner, after the sender has failed", func(_ *testCluster, _, receiver *testNode) {
 		receiver.cache.MarkStale()
 		receiver.store("/items/3")
@@ -425,6 +431,7 @@ func TestLostInvalidationMarksResponsesAsStale(t *testing.T) {
 	})
 	f("through a node that has started later", func(cluster *testCluster, sender, receiver *testNode) {
 		receiver.store("/items/3")
+		// Its wrong clock must not matter: sequence numbers travel with ages, not with times.
 		newcomer := cluster.joinWithClockAhead("newcomer", time.Hour)
 		newcomer.syncFrom(sender)
 		advance(time.Hour)
@@ -466,6 +473,7 @@ func TestOrdinaryOperationMarksNothingAsStale(t *testing.T) {
 	f("a node joins", func(cluster *testCluster, sender, receiver *testNode) {
 		receiver.receive(sender.post("/a"), sender.post("/b"))
 
+		// The newcomer has missed both messages, but they are older than anything that it stores.
 		newcomer := cluster.join("newcomer")
 		newcomer.store("/items/1")
 		newcomer.syncFrom(receiver)
@@ -479,7 +487,7 @@ func TestOrdinaryOperationMarksNothingAsStale(t *testing.T) {
 	f("a node leaves with a queued invalidation", func(cluster *testCluster, sender, receiver *testNode) {
 		receiver.store("/items/2")
 		send(cluster.t, sender.gateway, "POST /items/2")
-		sender.cache.Close()
+		sender.cache.Close() // sends the invalidation, so its sequence number leaves no gap
 		receiver.receive(sender.takeSent()...)
 		receiver.syncFrom(sender)
 	})
@@ -491,6 +499,7 @@ func TestOrdinaryOperationMarksNothingAsStale(t *testing.T) {
 			receiver.syncFrom(sender)
 		}
 		receiver.store("/items/1")
+		// Item 1 was stored again because it lasts only a day. The next message must not seem to follow a gap.
 		receiver.receive(sender.post("/b"))
 	})
 }
@@ -525,7 +534,7 @@ func TestResponseThatIsMarkedAsStaleOnlyReplacesErrors(t *testing.T) {
 				receiver.store("/items/1", "/items/2")
 
 				// A lost invalidation marks both items as stale.
-				sender.post("/other")
+				sender.post("/other") // the message is not delivered
 				receiver.syncFrom(sender)
 				receiver.expectNoHits()
 

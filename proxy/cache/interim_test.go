@@ -35,6 +35,7 @@ func TestInterimResponsesAreForTheLeader(t *testing.T) {
 
 		for _, waiter := range waiters {
 			waiter.wait()
+			// A waiter needs a second. The minute is slack, far below the leader's hour.
 			if waiter.outcome != cache.Collapsed || waiter.took > time.Minute {
 				t.Errorf("a waiter got a %s after %s (error %v), want a collapsed response within a minute",
 					waiter.outcome, waiter.took, waiter.err)

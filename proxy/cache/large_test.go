@@ -36,6 +36,7 @@ func TestSlowClientsKeepNoUncountedBodies(t *testing.T) {
 		{name: "a small range", request: "GET /\nRange: bytes=0-0"},
 		{name: "a range behind the end", request: "GET /\nRange: bytes=999999-"},
 		{name: "HEAD", request: "HEAD /"},
+		// The stored response has expired, so the slow client gets a new body, and must not hold on to the old one.
 		{name: "a newer response", after: time.Hour, request: "GET /"},
 	}
 
@@ -104,6 +105,7 @@ func TestWaiterIsForwardedIfThereIsNoMemoryToSendItTheBody(t *testing.T) {
 
 		clients := startMany(t, proxy, 2, "GET /")
 
+		// With memory, the second client would be collapsed. Here it sends a request of its own.
 		if got, want := waitForAll(clients), (outcomes{miss: 2}); got != want {
 			t.Errorf("got %+v, want %+v", got, want)
 		}
@@ -129,7 +131,7 @@ func TestStaleBodiesAreBoundedToo(t *testing.T) {
 			t.Errorf("got a %s without memory for it, want the error", visitor.outcome)
 		}
 
-		slow.closeBody()
+		slow.closeBody() // makes room for one body
 		if visitor := send(t, proxy, "GET /"); visitor.outcome != cache.Stale {
 			t.Errorf("after a slow client has left: got a %s, want the stale response", visitor.outcome)
 		}

@@ -45,7 +45,7 @@ func TestRevalidationsDoNotGrowAHeaderWithoutEnd(t *testing.T) {
 			})
 			defer proxy.cache.Close()
 
-			for i := range 10 {
+			for i := range 10 { // enough to go through storing, growing and removal three times
 				client := send(t, proxy, "GET /")
 				if client.err != nil {
 					t.Fatal(client.err)
@@ -101,7 +101,7 @@ func TestStaleResponseLeavesNoFetchWithoutAdmission(t *testing.T) {
 					proxy.cache.Lookup(req, &resp)
 					return proxy.cache.Fetch(t.Context(), req, &resp).Outcome
 				}
-				get()
+				get()                   // stores the response, with the only fetch
 				time.Sleep(time.Minute) // the stored response becomes stale
 
 				outcome := get()

@@ -28,6 +28,7 @@ func TestUncacheableResponseRemovesTheStoredOne(t *testing.T) {
 		{name: "a private response", request: "GET /", response: "200 OK\nCache-Control: private"},
 		{name: "a redirect with a cookie", request: "GET /", response: "301 Moved\nSet-Cookie: a=b"},
 		{
+			// Many applications add a cookie to the same content for each visitor who has no session.
 			name:     "a cookie alone",
 			request:  "GET /",
 			response: "200 OK\nCache-Control: max-age=5\nSet-Cookie: session=new",
@@ -147,7 +148,7 @@ func TestNewResponseIsAHitAfterTheUpstreamChangesItsVary(t *testing.T) {
 				proxy := newStaleIfErrorGateway(respondOK("Cache-Control: max-age=60", "Vary: A"))
 				defer proxy.cache.Close()
 				sendAndSettle(t, proxy, "GET /")
-				time.Sleep(time.Minute)
+				time.Sleep(time.Minute) // the response becomes stale
 
 				sendAndSettle(t, proxy, "GET /", upstreamSends("200 OK", "Cache-Control: max-age=60", newVary))
 
@@ -186,8 +187,8 @@ func TestOldVariantDoesNotEndCollapsing(t *testing.T) {
 		delayUpstream(proxy, time.Second)
 		sendAndSettle(t, proxy, "GET /", "User-Agent: once",
 			upstreamSends("200 OK", "Cache-Control: max-age=60", "Vary: User-Agent"))
-		sendAndSettle(t, proxy, "GET /")
-		time.Sleep(time.Minute)
+		sendAndSettle(t, proxy, "GET /") // stores a second variant, without Vary
+		time.Sleep(time.Minute)          // both become stale
 
 		clients := []*client{
 			start(t, proxy, "GET /", "User-Agent: a"),
@@ -238,6 +239,7 @@ func TestExpiredVariantHidesNoResponse(t *testing.T) {
 	})
 }
 
+// The attacker's 400 is cacheable and has no Vary, so it would match every visitor if it were stored.
 func TestLateErrorReplacesNoResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -272,6 +274,7 @@ func TestCacheBustingURLsDoNotEvictResponsesOfUsers(t *testing.T) {
 		}
 
 		// A response counts as more than 1.5 KiB, so 1,000 of them overflow the cache of 1 MiB.
+		// The users keep asking, in turns, which must protect their URL from eviction.
 		for i := range 1000 {
 			sendAndSettle(t, proxy, fmt.Sprint("GET /invented/", i))
 
@@ -301,6 +304,8 @@ func TestHitForPassKeepsItsReason(t *testing.T) {
 			wantDetail:    "vary",
 		},
 		{
+			// The response to a user is not public. Here and in the next case, the second status cannot be stored
+			// either, but must not replace the first reason.
 			upstream:       respondOK("Cache-Control: max-age=60"),
 			firstRequest:   "GET /\nCookie: a=b",
 			secondRequest:  "GET /\nCookie: a=b\nRange: bytes=0-",

@@ -266,8 +266,9 @@ func TestCacheStatusSaysWhyARequestWasForwarded(t *testing.T) {
 	f("GET /\nA_B: 1", "header-name") // the upstream may read it as A-B
 	f("GET /\nIf-Match: *", "precondition")
 	f("GET /\nA: "+strings.Repeat(",", 300), "long-header") // more than maxCommas, which is 256
+	// The cache could answer these, but has nothing stored, and they cannot fill it.
 	f("HEAD /", "head")
 	f("GET /\nRange: bytes=1-", "range")
-	f("GET /\nRange: bytes=0-\nIf-Range: \"a\"", "range")
+	f("GET /\nRange: bytes=0-\nIf-Range: \"a\"", "range") // with If-Range, even the whole range does not
 	f("GET /\nCache-Control: no-store", "request-directive")
 }

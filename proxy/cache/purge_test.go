@@ -30,10 +30,12 @@ func TestPurgeRemovesWhatItSelects(t *testing.T) {
 			wantKept: []string{"/items/1/parts?a=b", "/items/2", "/items", "/itemsx"},
 		},
 		{
+			// A path selects its URLs with any query.
 			name:     "path with a query",
 			purge:    cache.Purge{Path: "/items/1/parts"},
 			wantKept: []string{"/items/1", "/items/2", "/items", "/itemsx"},
 		},
+		// A prefix also selects /items itself.
 		{name: "prefix", purge: cache.Purge{Path: "/items/*"}, wantKept: []string{"/itemsx"}},
 		{name: "root prefix", purge: cache.Purge{Path: "/*"}},
 		{
@@ -104,6 +106,7 @@ func TestResponseThatWasRequestedBeforeAPurgeIsNotShared(t *testing.T) {
 				})
 				defer proxy.cache.Close()
 
+				// The milliseconds put the purge strictly between the two requests.
 				before := start(t, proxy, "GET /")
 				time.Sleep(time.Millisecond)
 				purge(t, proxy)
@@ -127,6 +130,7 @@ func TestResponseThatWasRequestedBeforeAPurgeIsNotShared(t *testing.T) {
 	f("path", func(_ *testing.T, proxy *gateway) { _, _, _ = proxy.cache.Purge(cache.Purge{Path: "/*"}) })
 	f("tag", func(_ *testing.T, proxy *gateway) { _, _, _ = proxy.cache.Purge(cache.Purge{Tag: "a"}) })
 	f("the first of more purges than the 256 that a node keeps", func(_ *testing.T, proxy *gateway) {
+		// Only the first tag, "a", selects the response.
 		for i := range 300 {
 			_, _, _ = proxy.cache.Purge(cache.Purge{Tag: "a" + strings.Repeat("x", i)})
 		}

@@ -57,7 +57,7 @@ func TestCacheEvaluatesConditionsAndRanges(t *testing.T) {
 		{"Range: bytes=12-99999999999999999999", 206, "upstream"},
 		{"Range: bytes=-8", 206, "upstream"},
 		{"Range: bytes=-100", 206, upstreamBody},
-		{"Range: bytes=20-", 416, ""},
+		{"Range: bytes=20-", 416, ""}, // begins behind the last byte
 		{"Range: bytes=-0", 416, ""},
 
 		// Invalid and unsupported ranges are ignored.
@@ -72,7 +72,7 @@ func TestCacheEvaluatesConditionsAndRanges(t *testing.T) {
 		{"Range: bytes=0-3\nIf-Range: W/\"a\"", 200, upstreamBody},
 		{"Range: bytes=0-3\nIf-Range: " + date(-100), 206, "body"},
 		{"Range: bytes=0-3\nIf-Range: " + date(-99), 200, upstreamBody},
-		{"Range: bytes=0-3\nIf-None-Match: \"a\"", 304, ""},
+		{"Range: bytes=0-3\nIf-None-Match: \"a\"", 304, ""}, // a met condition comes before the range
 	}
 
 	for _, test := range tests {
@@ -84,6 +84,7 @@ func TestCacheEvaluatesConditionsAndRanges(t *testing.T) {
 					t.Errorf("%q: got status %d and body %q, want %d and %q",
 						test.headers, client.status(), client.readBody(), test.wantStatus, test.wantBody)
 				}
+				// The response was stored as "200 Fine". A client must not get "206 Fine".
 				if phrase := client.response.Header.StatusMessage(); test.wantStatus != 200 && len(phrase) > 0 {
 					t.Errorf("%q: the reason phrase of the stored 200 is used: %s", test.headers, phrase)
 				}
@@ -187,7 +188,7 @@ Content-Length: 3`,
 		proxy := newGateway(1*MiB, upstream.forward)
 		defer proxy.cache.Close()
 		send(t, proxy, "GET /")
-		time.Sleep(10 * time.Second)
+		time.Sleep(10 * time.Second) // the response becomes stale, at the Date of the 304
 
 		// The cache asks about its own stale response, whatever the client has and wants.
 		client := send(t, proxy, "GET /", `If-None-Match: "other"`, "Range: bytes=0-3")
@@ -233,7 +234,7 @@ func TestNoCacheIsRevalidatedEachTime(t *testing.T) {
 		"200 OK\nCache-Control: no-cache\nETag: \"a\"",
 		notModified,
 		notModified,
-		"200 OK\nCache-Control: no-store",
+		"200 OK\nCache-Control: no-store", // a revalidation can also yield a new response that cannot be stored
 	}}
 	proxy := newGateway(1*MiB, upstream.forward)
 	defer proxy.cache.Close()
@@ -273,6 +274,7 @@ func TestWhichStaleResponsesReplaceAnError(t *testing.T) {
 		wantCacheStatus string        // its ttl is the lifetime minus afterSeconds
 	}{
 		{
+			// Without a status from the upstream, Cache-Status calls a stale response a hit.
 			name:            "a closed connection",
 			cacheControl:    "max-age=2",
 			afterSeconds:    5,
@@ -397,6 +399,7 @@ func TestWhichStaleResponsesReplaceAnError(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
+			// The client does not wait for the upstream, so the failure happens in the background.
 			name:            "stale-while-revalidate",
 			cacheControl:    "max-age=2, stale-while-revalidate=10",
 			afterSeconds:    5,

@@ -37,6 +37,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
+			// The cache guesses no lifetime from Last-Modified.
 			name:     "no lifetime",
 			response: okWith("Last-Modified: " + date(-10000)),
 			want:     cache.Miss,
@@ -77,12 +78,14 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
+			// It was 50 s old when it arrived, and is 65 s old now.
 			name:         "an old Date",
 			response:     okWith("Cache-Control: max-age=60", "Date: "+date(-50)),
 			afterSeconds: 15,
 			want:         cache.Miss,
 		},
 		{
+			// It counts as 0.
 			name:         "an invalid Age",
 			response:     okWith("Cache-Control: max-age=60", "Age: 50x"),
 			afterSeconds: 15,
@@ -106,6 +109,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:     cache.Hit,
 		},
 		{
+			// This and the next four are invalid, and give no lifetime.
 			name:     "a number in single quotes",
 			response: okWith("Cache-Control: max-age='60'"),
 			want:     cache.Miss,
@@ -160,6 +164,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
+			// A lifetime of 110 s, at an age of 130 s.
 			name:         "Expires counts from Date",
 			response:     okWith("Date: "+date(-100), "Expires: "+date(10)),
 			afterSeconds: 30,
@@ -171,11 +176,13 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:     cache.Miss,
 		},
 		{
+			// A repeated Expires is invalid, and so means that the response has expired.
 			name:     "two Expires",
 			response: okWith("Expires: "+date(60), "Expires: "+date(90)),
 			want:     cache.Miss,
 		},
 		{
+			// The fake clock starts at midnight on 1 January 2000, so this is an hour ahead.
 			name:     "the format of RFC 850",
 			response: okWith("Expires: Saturday, 01-Jan-00 01:00:00 GMT"),
 			want:     cache.Hit,
@@ -186,6 +193,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:     cache.Hit,
 		},
 		{
+			// Only GMT is valid.
 			name:     "another time zone",
 			response: okWith("Expires: Sat, 01 Jan 2000 01:00:00 CET"),
 			want:     cache.Miss,
@@ -212,6 +220,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:     cache.Miss,
 		},
 		{
+			// It overrules no-store if the cache knows the status, and otherwise forbids storing.
 			name:     "must-understand, with a known status",
 			response: okWith("Cache-Control: must-understand, no-store, max-age=60"),
 			want:     cache.Hit,
@@ -248,11 +257,13 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:     cache.Hit,
 		},
 		{
+			// That makes it invalid, so the no-store applies.
 			name:     "CDN-Cache-Control with text as a number",
 			response: okWith(`CDN-Cache-Control: max-age="60"`, "Cache-Control: no-store"),
 			want:     cache.Miss,
 		},
 		{
+			// A valid one replaces Expires too.
 			name:     "CDN-Cache-Control without a lifetime",
 			response: okWith("CDN-Cache-Control: foo", "Expires: "+date(60)),
 			want:     cache.Miss,
@@ -279,6 +290,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:     cache.Hit,
 		},
 		{
+			// This status and the next two are about one client, and are never stored.
 			name:     "a client has sent too many requests",
 			response: "429 Too Many Requests\nCache-Control: max-age=60",
 			want:     cache.Miss,
@@ -295,6 +307,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:     cache.Miss,
 		},
 		{
+			// A part is not stored.
 			name:     "206",
 			response: "206 Partial\nCache-Control: max-age=60",
 			want:     cache.Miss,
@@ -353,6 +366,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
+			// Some frameworks obey such headers, so they select a variant.
 			name:          "a header that replaces the path",
 			response:      okWith("Cache-Control: max-age=60"),
 			secondRequest: "GET /\nX-Original-URL: /admin",
@@ -365,6 +379,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
+			// The upstream may read this as X-HTTP-Method-Override, so the first request bypasses the cache.
 			name:         "a header that has replaced the path, with another spelling",
 			firstRequest: "GET /\nX_HTTP_METHOD_OVERRIDE: DELETE",
 			response:     okWith("Cache-Control: max-age=60"),
@@ -377,12 +392,14 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
+			// The upstream may read it as Accept-Language, so the first request bypasses the cache.
 			name:         "Vary, and another spelling of the header",
 			firstRequest: "GET /\nAccept_Language: de",
 			response:     okWith("Cache-Control: max-age=60", "Vary: Accept-Language"),
 			want:         cache.Miss,
 		},
 		{
+			// Neither Connection nor an upgrade other than WebSocket matters to the cache.
 			name:          "a client that closes its connection",
 			firstRequest:  "GET /\nConnection: close",
 			response:      okWith("Cache-Control: max-age=60"),
@@ -442,6 +459,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:     cache.Miss,
 		},
 		{
+			// Their order and their positive weights do not matter.
 			name:          "the same encodings",
 			firstRequest:  "GET /\nAccept-Encoding: gzip, deflate, br",
 			response:      okWith("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
@@ -463,6 +481,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:          cache.Miss,
 		},
 		{
+			// Only the presence of Via selects a variant.
 			name:          "another proxy",
 			firstRequest:  "GET /\nVia: 1.1 a",
 			response:      okWith("Cache-Control: max-age=60"),
@@ -470,6 +489,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:          cache.Hit,
 		},
 		{
+			// nginx does not recognize gzip next to a tab, so this is a variant of its own.
 			name:          "a tab after an encoding",
 			firstRequest:  "GET /\nAccept-Encoding: gzip\t, br",
 			response:      okWith("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
@@ -477,6 +497,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:          cache.Miss,
 		},
 		{
+			// Upstreams disagree on what it means, so this is a variant of its own.
 			name:          "an invalid weight",
 			firstRequest:  "GET /\nAccept-Encoding: gzip;q=x",
 			response:      okWith("Cache-Control: max-age=60", "Vary: Accept-Encoding"),
@@ -491,6 +512,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:          cache.Miss,
 		},
 		{
+			// The * may be an echo, and so does not show that all origins are allowed.
 			name:          "an upstream that repeats the origin *",
 			firstRequest:  "GET /\nOrigin: *",
 			response:      okWith("Cache-Control: max-age=60", "Access-Control-Allow-Origin: *"),
@@ -511,6 +533,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
+			// The upstream might compress it for the second client.
 			name:          "an uncompressed body without Vary, for a client that accepts no compression",
 			firstRequest:  "GET /\nAccept-Encoding: identity",
 			response:      okWith("Cache-Control: max-age=60"),
@@ -518,6 +541,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:          cache.Miss,
 		},
 		{
+			// Not even for a client that accepts gzip, so it suits all clients.
 			name:         "a body that the upstream does not compress",
 			firstRequest: "GET /\nAccept-Encoding: br, gzip",
 			response:     okWith("Cache-Control: max-age=60"),
@@ -544,6 +568,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
+			// Origin selects a variant even without Vary, unless the response allows every origin.
 			name:          "no origin, and then one that needs permission",
 			response:      okWith("Cache-Control: max-age=60"),
 			secondRequest: "GET /\nOrigin: http://a",
@@ -602,6 +627,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
+			// These headers are no credentials, although their names contain "User".
 			name:         "a browser",
 			firstRequest: "GET /\nSec-Fetch-User: ?1\nUser-Agent: a",
 			response:     okWith("Cache-Control: max-age=60"),
@@ -621,17 +647,20 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
+			// A proxy passes on the client's certificate, which counts as credentials.
 			name:         "a certificate",
 			firstRequest: "GET /\nSsl-Client-Subject-Dn: CN=a",
 			response:     okWith("Cache-Control: max-age=60"),
 			want:         cache.Miss,
 		},
 		{
+			// The list of fields is ignored, so the whole response is private.
 			name:     "private fields for the gateway",
 			response: okWith(`CDN-Cache-Control: max-age=60, private="X-Account"`),
 			want:     cache.Miss,
 		},
 		{
+			// It is not trimmed, so the origins differ.
 			name:          "a space of Unicode",
 			firstRequest:  "GET /\nOrigin: a\u00a0",
 			response:      okWith("Cache-Control: max-age=60"),
@@ -639,6 +668,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:          cache.Miss,
 		},
 		{
+			// Cookie is no list, so two lines differ from one with a comma.
 			name:          "cookies in two lines",
 			firstRequest:  "GET /\nCookie: a=b\nCookie: c",
 			response:      okWith("Cache-Control: s-maxage=60", "Vary: Cookie"),
@@ -767,7 +797,7 @@ func TestErrorDoesNotReplaceResponse(t *testing.T) {
 				upstream := &script{responses: []string{
 					"200 OK\nCache-Control: max-age=1",
 					test.status + "\nCache-Control: max-age=60",
-					"200 OK",
+					"200 OK", // for the next client, unless the error was stored
 				}}
 				proxy := newStaleIfErrorGateway(upstream.forward)
 				defer proxy.cache.Close()
