@@ -24,7 +24,7 @@ func TestKeyWithAnUnknownRestrictionIsRefused(t *testing.T) {
 	tests := []struct {
 		name        string
 		key, change string // the entries that the later release writes
-		wantErr     error  // nil if the key is accepted
+		wantErr     error  // nil if the key is accepted; ErrOutdated if it is known, but refused
 	}{
 		{name: "unknown fields are harmless", key: `{"name": "shop", "note": "a"}`, change: `{"at": 1, "note": "b"}`},
 		{name: "restricted from the start", key: restricted, wantErr: ErrOutdated},
@@ -71,6 +71,8 @@ func TestKeyWithAnUnknownRestrictionIsRefused(t *testing.T) {
 			network.Sync()
 			expectAuth(t, "at first", policy, key, want)
 
+			// Neither an update nor a rotation by this release changes the outcome. The scope and the times are
+			// arbitrary.
 			inAnHour := clock.Now().Add(time.Hour)
 			update(t, store, "shop", apikeys.Patch{Scope: new("a"), ExpiresAt: &inAnHour})
 			expectAuth(t, "after an update", policy, key, want)
@@ -78,6 +80,7 @@ func TestKeyWithAnUnknownRestrictionIsRefused(t *testing.T) {
 			rotated := rotate(t, store, "shop", inAnHour)
 			expectAuth(t, "after a rotation", policy, rotated, want)
 
+			// Even a key that is refused can be deleted.
 			if _, _, err := store.Delete("shop"); err != nil {
 				t.Errorf("the key cannot be deleted: %v", err)
 			}

@@ -118,7 +118,7 @@ func TestConcurrentUpdatesAreMergedByField(t *testing.T) {
 		{
 			name:    "expiry, then none",
 			earlier: setExpiry,
-			later:   apikeys.Patch{ExpiresAt: &time.Time{}},
+			later:   apikeys.Patch{ExpiresAt: &time.Time{}}, // the zero time removes the expiry
 			want:    key{Scope: "read write", Claims: claims{"plan": "pro", "team": "a"}},
 		},
 	}
@@ -126,13 +126,14 @@ func TestConcurrentUpdatesAreMergedByField(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			nodes := newPartition(t)
 
+			// The seconds between the updates decide which one is later.
 			nodes.clock.Advance(time.Second)
 			update(t, nodes.a, "shop", test.earlier)
 			nodes.clock.Advance(time.Second)
 			update(t, nodes.b, "shop", test.later)
 
 			for i, store := range nodes.heal() {
-				listed, _ := store.List(t.Context(), "", "", 1)
+				listed, _ := store.List(t.Context(), "", "", 1) // the first page, with the only key
 				got := key{Scope: listed[0].Scope, Claims: listed[0].Claims, Expires: !listed[0].ExpiresAt.IsZero()}
 				if diff := cmp.Diff(test.want, got, cmpopts.EquateEmpty()); diff != "" {
 					t.Errorf("the key on node %d differs (-want +got):\n%s", i, diff)
@@ -223,6 +224,7 @@ func TestRotationEndsBothKeysWithOneName(t *testing.T) {
 	fromB := addKey(t, nodes.b, apikeys.Info{Name: "twice"})
 	nodes.network.Sync()
 
+	// One rotation without overlap ends the secrets of both.
 	current := rotate(t, nodes.a, "twice", nodes.clock.Now())
 
 	for _, store := range nodes.heal() {
@@ -238,7 +240,7 @@ func TestRotationEndsBothKeysWithOneName(t *testing.T) {
 func TestChangesOutlastTheEntriesThatExpire(t *testing.T) {
 	t.Parallel()
 	nodes := newPartition(t)
-	newlyJoined := func() *apikeys.Store { return nodes.heal()[2] }
+	newlyJoined := func() *apikeys.Store { return nodes.heal()[2] } // it gets only unexpired entries
 
 	// The key moves to the plan "free", gets an expiry and loses it again. Then it is rotated twice, without overlap.
 	soon := nodes.clock.Now().Add(time.Hour)

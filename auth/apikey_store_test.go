@@ -40,14 +40,16 @@ func TestExpiredOrDeletedStoredKeyIsRejected(t *testing.T) {
 	expect(shop, outcome{user: "key:shop", plan: "pro"}) // its claim sub cannot replace the user
 	expect(trial, outcome{user: "key:trial"})
 
+	// Authenticating has recorded the time of the use.
 	if recent, _ := store.Recent(1); !recent[0].LastUsedAt.Equal(clock.Now()) {
 		t.Errorf("got %+v, want a key that was used now", recent)
 	}
 
+	// The key of the configuration file works beside the stored ones.
 	expect(Credentials{APIKey: []byte("the-key")}, outcome{user: "key:file"})
 
 	clock.Advance(time.Hour)
-	expect(trial, outcome{err: ErrOutdated})
+	expect(trial, outcome{err: ErrOutdated}) // it has expired
 
 	// A new key with the name of a deleted one does not revive the old secret.
 	if _, _, err := store.Delete("shop"); err != nil {
@@ -59,7 +61,7 @@ func TestExpiredOrDeletedStoredKeyIsRejected(t *testing.T) {
 
 	// An expired key is listed for 30 days (expiredTime in package apikeys). After that, "trial" is gone.
 	clock.Advance(30*24*time.Hour + time.Second)
-	list, _ := store.List(t.Context(), "", "", 10)
+	list, _ := store.List(t.Context(), "", "", 10) // all keys, sorted by name
 	if len(list) != 2 || list[0].Source != "config" || list[1].Name != "shop" {
 		t.Errorf("got the keys %+v, want file and shop", list)
 	}
@@ -84,7 +86,7 @@ func storeWithKeys(tb testing.TB, n int) (Policy, []Credentials) {
 
 // Only the first use of a key may allocate, and storeWithKeys has used each key once.
 func TestStoredKeysNeedNoAllocation(t *testing.T) {
-	policy, keys := storeWithKeys(t, 3000)
+	policy, keys := storeWithKeys(t, 3000) // any number above the 1001 calls below
 
 	// Each run uses another key, so that remembering only a few keys is not enough.
 	next := 0
@@ -133,6 +135,7 @@ func TestUpdateChangesOnlyWhatItNames(t *testing.T) {
 	expectAuth(t, "after an upgrade", policy, key, authResult{plan: "pro"})
 
 	clock.Advance(time.Hour)
+	// The update has kept the expiry. Rotating is no way around it.
 	expectAuth(t, "after its expiry", policy, key, authResult{err: ErrOutdated})
 	if _, err := store.Rotate("shop"); !errors.Is(err, apikeys.ErrExpired) {
 		t.Errorf("the rotation of an expired key returns %v", err)
@@ -157,6 +160,7 @@ func TestRotatedSecretsOverlap(t *testing.T) {
 	policy := policyWithStore(t, clock, store)
 
 	first := addKey(t, store, apikeys.Info{Name: "shop", Claims: map[string]string{"plan": "pro"}})
+	// The first rotation ends the first secret in an hour, and the second one ends all earlier secrets in two.
 	second := rotate(t, store, "shop", clock.Now().Add(time.Hour))
 	third := rotate(t, store, "shop", clock.Now().Add(2*time.Hour))
 	expectAuth(t, "the first secret at once", policy, first, authResult{plan: "pro"})
@@ -169,6 +173,7 @@ func TestRotatedSecretsOverlap(t *testing.T) {
 		t.Errorf("the new secret is the user %q", principal.User)
 	}
 
+	// The deletion ends all secrets, also the one that is still in its overlap.
 	_, _, _ = store.Delete("shop")
 	expectAuth(t, "the second secret of a deleted key", policy, second, authResult{err: ErrOutdated})
 	expectAuth(t, "the third secret of a deleted key", policy, third, authResult{err: ErrOutdated})
@@ -201,6 +206,7 @@ func TestLaterChangesDoNotRestoreAccess(t *testing.T) {
 	late := rotate(t, nodeB, "deleted", clock.Now().Add(time.Hour))
 	network.Sync()
 
+	// On both nodes, only the new secret of "rotated" works. It has the plan from the update on B.
 	for _, store := range []*apikeys.Store{nodeA, nodeB} {
 		policy := policyWithStore(t, clock, store)
 		expectAuth(t, "the deleted key", policy, deleted, authResult{err: ErrOutdated})
@@ -303,7 +309,7 @@ func TestDeletionBeforeTheKeysAreLoaded(t *testing.T) {
 	loaded := apikeys.New(group, nil)
 	policy := policyWithStore(t, clock, loaded)
 	leaked := addKey(t, loaded, apikeys.Info{Name: "shop", CreatedAt: clock.Now()})
-	rotated := rotate(t, loaded, "shop", clock.Now().Add(time.Hour))
+	rotated := rotate(t, loaded, "shop", clock.Now().Add(time.Hour)) // both secrets are valid
 	other := addKey(t, loaded, apikeys.Info{Name: "other", CreatedAt: clock.Now()})
 	expectAuth(t, "at first", policy, leaked, authResult{err: nil})
 
@@ -322,6 +328,7 @@ func TestDeletionBeforeTheKeysAreLoaded(t *testing.T) {
 	cold.Publish(changes...)
 
 	// The deletion holds on the loaded node and on one that joins later, and spares a key created after it.
+	// The deletion's time is still ahead of this clock, so Add dates the new key after it.
 	again := addKey(t, loaded, apikeys.Info{Name: "shop", CreatedAt: clock.Now()})
 	joinedLater := apikeys.New(network.Add(clock.Now), nil)
 	network.Sync()

@@ -72,7 +72,7 @@ func TestKnownAttacksAreRejected(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(attack), func(t *testing.T) {
 			t.Helper()
-			for range 2 { // the second time the token must not be in the cache
+			for range 2 { // twice: the first attempt must not leave the token in the cache as valid
 				if principal, err := verify(verifier, token); !errors.Is(err, ErrInvalid) || principal.User != "" {
 					t.Errorf("%s: got %+v, %v", attack, principal, err)
 				}
@@ -93,6 +93,7 @@ func TestKnownAttacksAreRejected(t *testing.T) {
 	}
 	encode := base64.RawURLEncoding.EncodeToString
 
+	// A control: the verifier accepts a proper token. Some attacks below alter this one.
 	good := signedByIssuer(fields{"alg": "RS256", "kid": "rsa"}, validClaims(clock, nil))
 	if _, err := verify(verifier, good); err != nil {
 		t.Fatalf("the valid token is rejected: %v", err)
@@ -147,6 +148,7 @@ func TestKnownAttacksAreRejected(t *testing.T) {
 	f("an ASN.1 signature", unsigned+encode([]byte{0x30, 6, 2, 1, 1, 2, 1, 1})) // JWS wants plain r and s
 	f("a signature of zeros", header+"."+claims+"."+encode(make([]byte, 256)))  // the size of an RSA key of 2048 bits
 	f("a signature cut short", good[:len(good)-4])
+	// The last base64 character has four unused bits, so this is another spelling of the valid signature.
 	f("a signature with other spare bits", good[:len(good)-1]+string(good[len(good)-1]+1))
 
 	// The token uses features of JOSE that the gateway does not support.
@@ -235,6 +237,7 @@ func TestMalformedTokensAreRejectedWithAReason(t *testing.T) {
 		return signClaims(changed)
 	}
 
+	// A control: the token is valid until a case damages it.
 	good := signClaims(claims)
 	if _, err := verify(verifier, good); err != nil {
 		t.Fatalf("the valid token is rejected: %v", err)
@@ -269,7 +272,7 @@ func TestMalformedTokensAreRejectedWithAReason(t *testing.T) {
 	f("claims that are no UTF-8",
 		signClaims("{\"sub\":\"ali\xffce\",\"exp\":9999999999,\"iss\":\"api-gateway\",\"aud\":\"shop\"}"))
 
-	// The leeway is 30 s.
+	// Times of the wrong type or out of range. 31 s is just beyond the leeway of 30 s.
 	f("exp as text", withClaim("exp", "9999999999"))
 	f("exp as a list", withClaim("exp", []int64{now + 60}))
 	f("exp null", withClaim("exp", json.RawMessage("null")))
@@ -281,6 +284,7 @@ func TestMalformedTokensAreRejectedWithAReason(t *testing.T) {
 	f("iat as an object", withClaim("iat", fields{}))
 	f("iat after now", withClaim("iat", now+31))
 
+	// The issuer must be exactly "api-gateway", the audience "shop", and the user one line of text.
 	f("iss of a wrong type", withClaim("iss", []string{"api-gateway"}))
 	f("iss with a space", withClaim("iss", "api-gateway "))
 	f("iss in another case", withClaim("iss", "API-Gateway"))

@@ -21,7 +21,7 @@ func TestBase64SecretIsCheckedAfterDecoding(t *testing.T) {
 	t.Parallel()
 	encode := base64.StdEncoding.EncodeToString
 
-	// These are not base64, or decode to nothing or to a PEM key.
+	// These are not base64, or decode to nothing or to a PEM key. No error may quote the secret.
 	for _, text := range []string{"not base64!", "====", "\n", encode([]byte("-----BEGIN PUBLIC KEY-----"))} {
 		err := base64Issuers(text).Validate()
 		if err == nil || strings.Contains(err.Error(), text) {
@@ -38,6 +38,7 @@ func TestBase64SecretIsCheckedAfterDecoding(t *testing.T) {
 	}
 }
 
+// HS256 is deterministic, so the same key, claims and time give the same token.
 func TestBase64SecretSignsLikeItsBytes(t *testing.T) {
 	t.Parallel()
 	now := time.Now()

@@ -60,7 +60,7 @@ func TestCacheIsBounded(t *testing.T) {
 				newest = addUser(cache, user, claim)
 			}
 
-			if used := heapBytes() - before; used > maxBytes*11/10 { // the cache estimates its size
+			if used := heapBytes() - before; used > maxBytes*11/10 { // 10% of slack: the cache estimates its size
 				t.Errorf("the cache takes %d bytes of the heap, want about %d", used, maxBytes)
 			}
 			if !isCached(cache, newest) {
@@ -73,7 +73,8 @@ func TestCacheIsBounded(t *testing.T) {
 	f("large claims", 5000, strings.Repeat("x", 8<<10)) // about 40 MB
 }
 
-// A container with 512 MiB gives the cache an eighth of its GOMEMLIMIT of 460 MiB.
+// A container with 512 MiB gives the cache an eighth of its GOMEMLIMIT of 460 MiB. That is 600 bytes
+// for each user. The oldest entry would be evicted first, so if it is there, all are.
 func TestCacheHolds100000UsersInTheDefaultContainer(t *testing.T) {
 	t.Parallel()
 	cache := NewCache(460 << 20 / 8)
@@ -111,6 +112,7 @@ func TestReplacedEntryIsNotCountedTwice(t *testing.T) {
 	cache := NewCache(10_000) // bytes, for far fewer than 100 users
 
 	other := addUser(cache, 0, "pro")
+	// One user is stored again and again. If each time counted, that would overflow the cache.
 	for range 100 {
 		addUser(cache, 1, "pro")
 	}
@@ -190,6 +192,7 @@ func TestCacheOutlivesVerifiersWithEqualSettings(t *testing.T) {
 		change:     func(_ *Config, o *Options) { o.APIKeys = []APIKey{{Name: "one", Hash: hashOf("key-one")}} },
 		wantCached: true,
 	})
+	// The cached result no longer counts, and the token fails under the new settings.
 	f("another secret", testCase{
 		change:  func(c *Config, _ *Options) { c.Secret = secret.List{"another secret of more than 32 bytes"} },
 		wantErr: ErrInvalid,
@@ -198,6 +201,7 @@ func TestCacheOutlivesVerifiersWithEqualSettings(t *testing.T) {
 		change:  func(c *Config, _ *Options) { c.Audience = []string{"shop"} },
 		wantErr: ErrInvalid,
 	})
+	// The token is still valid, but is verified again, because its entry lacks what the new settings need.
 	f("another forwarded claim", testCase{
 		change: func(c *Config, _ *Options) { c.ForwardClaims["email"] = "X-Email" },
 	})

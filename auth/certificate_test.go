@@ -48,6 +48,7 @@ func TestClientCertificateNamesTheUser(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
 			test.certificate.SerialNumber = big.NewInt(1)
+			// A certificate is valid now, unless its case sets the times.
 			if test.certificate.NotAfter.IsZero() {
 				test.certificate.NotBefore = clock.Now().Add(-time.Hour)
 				test.certificate.NotAfter = clock.Now().Add(time.Hour)
@@ -79,6 +80,7 @@ func TestClientCertificateNamesTheUser(t *testing.T) {
 		wantUser:    "cert:billing.example.com",
 	})
 
+	// These have no wantUser, so they are rejected.
 	f("no name", testCase{certificate: x509.Certificate{}})
 	f("expired", testCase{
 		certificate: x509.Certificate{

@@ -69,6 +69,7 @@ func TestValidateNamesTheInvalidSetting(t *testing.T) {
 	f(func(c *Config) { c.LeewayS = 301 }, "leeway_s: must be between 0 and 300, got 301")
 	f(func(c *Config) { c.UserClaim = "" }, `user_claim: must name a claim, got ""`)
 
+	// A forwarded claim needs a name, and a header that is well-formed, not reserved, and its own.
 	f(forwardClaim("", "X-A"), `forward_claims[""]: must name a claim, got ""`)
 	f(forwardClaim("role", ""), "forward_claims.role: "+notAName+`""`)
 	f(forwardClaim("role", "X Role"), "forward_claims.role: "+notAName+`"X Role"`)
@@ -137,7 +138,7 @@ func TestWeakSecretReason(t *testing.T) {
 		algorithms: []string{"HS512", "HS384"},
 		want:       "is shorter than 64 bytes (48)",
 	})
-	f(testCase{key: DevSecret, algorithms: []string{"RS256"}}) // not used at all
+	f(testCase{key: DevSecret, algorithms: []string{"RS256"}}) // without an HMAC algorithm, the secret is not used
 }
 
 func TestJWKSOverHTTPIsInsecureExceptOnLoopback(t *testing.T) {

@@ -43,8 +43,10 @@ func TestIssuerOfTokenSelectsKeys(t *testing.T) {
 		})
 	}
 
+	// The user of a staff token is its sub, alice. That of a partner's token is its company.
 	f(testCase{issuer: "https://staff.example", signedBy: staff, wantUser: "alice"})
 	f(testCase{issuer: "https://partners.example", signedBy: partners, wantUser: "acme"})
+	// Rejected: the secret of the other issuer, and an issuer that is unknown, missing or no string.
 	f(testCase{issuer: "https://staff.example", signedBy: partners})
 	f(testCase{issuer: "https://partners.example", signedBy: staff})
 	f(testCase{issuer: "https://other.example", signedBy: staff})
@@ -75,6 +77,7 @@ func TestValidateChecksAListOfIssuers(t *testing.T) {
 		})
 	}
 
+	// A control: without a change, the list is valid.
 	if err := twoIssuers().Validate(); err != nil {
 		t.Error(err)
 	}

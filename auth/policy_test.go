@@ -86,11 +86,12 @@ func TestFirstCredentialDecidesAndIsCounted(t *testing.T) {
 		authorization: "Bearer the-key",
 		wantUser:      "key:billing",
 	})
+	// Beside a key as the bearer token, the cookie is ignored. A hash is no key there either, and Basic carries none.
 	f(testCase{authorization: "Bearer the-key", apiKey: "the-key", cookie: "x", wantUser: "key:billing"})
 	f(testCase{authorization: "Bearer " + string(hashOf("the-key")), wantErr: ErrInvalid})
 	f(testCase{authorization: "Basic the-key", wantErr: ErrMissing})
 
-	// Tokens in a cookie.
+	// Tokens in a cookie. "x" is an invalid one.
 	f(testCase{cookie: token, wantUser: "alice"})
 	f(testCase{cookie: "x", optional: true, wantErr: ErrInvalid})
 
@@ -98,6 +99,7 @@ func TestFirstCredentialDecidesAndIsCounted(t *testing.T) {
 	f(testCase{authorization: "Bearer " + token, apiKey: "another", cookie: "x", wantUser: "alice"})
 	f(testCase{authorization: "Bearer x", apiKey: "the-key", cookie: token, wantErr: ErrInvalid})
 	f(testCase{apiKey: "another", cookie: token, wantErr: ErrInvalid})
+	// Basic is no credential of the gateway, so here the key is the first.
 	f(testCase{authorization: "Basic YTpi", apiKey: "the-key", cookie: "x", wantUser: "key:billing"})
 
 	// The metrics count the cases above. A bearer token that is no JWT counts as an API key, and a request without
@@ -109,9 +111,9 @@ func TestFirstCredentialDecidesAndIsCounted(t *testing.T) {
 		}
 	}
 	expectCounted(credentialNone, resultMissing, 3) // nothing at all once, and Basic twice
-	expectCounted(bearerToken, resultOK, 3)
-	expectCounted(apiKey, resultOK, 5)
-	expectCounted(apiKey, resultInvalid, 7) // "another" 3 times, "Bearer x" twice, and the hash twice
+	expectCounted(bearerToken, resultOK, 3)         // the three cases with "Bearer " + token
+	expectCounted(apiKey, resultOK, 5)              // the five cases that want key:billing
+	expectCounted(apiKey, resultInvalid, 7)         // "another" 3 times, "Bearer x" twice, and the hash twice
 	expectCounted(cookieToken, resultOK, 1)
 }
 
@@ -141,7 +143,7 @@ func TestTokenMustHaveTheRequiredScopesAndClaims(t *testing.T) {
 			token := signHS256(t, validClaims(clock, claims))
 			credentials := bearer(token)
 
-			policy := Policy{Verifier: verifier, Require: 2} // the second requirement
+			policy := Policy{Verifier: verifier, Require: 2} // the second requirement; "never" must not count
 
 			for range 2 { // verified, then cached
 				principal, err := policy.Authenticate(credentials)
@@ -183,6 +185,7 @@ func TestTokenMustHaveTheRequiredScopesAndClaims(t *testing.T) {
 	f(acme, jwt.MapClaims{"Tenant": "acme"}, ErrForbidden)
 	f(acme, jwt.MapClaims{"tenant": map[string]any{"acme": true}}, ErrForbidden)
 
+	// Numbers and booleans are compared as text. If a scope and a claim are required, a token needs both.
 	f(Requirement{Claims: map[string][]string{"level": {"3"}, "vip": {"true"}}},
 		jwt.MapClaims{"level": 3, "vip": true}, nil)
 	f(Requirement{Scope: "a", Claims: map[string][]string{"tenant": {"acme"}}},
@@ -221,6 +224,7 @@ func TestAPIKeysHaveScopesAndClaims(t *testing.T) {
 		t.Errorf("a key without the scope: got %v", err)
 	}
 
+	// Checking a key and its requirement allocates nothing.
 	credentials := Credentials{APIKey: []byte("key-one")}
 	if n := testing.AllocsPerRun(100, func() { _, _ = policy.Authenticate(credentials) }); n > 0 {
 		t.Errorf("%g allocations per API key", n)
@@ -246,6 +250,7 @@ func TestValidateAPIKeys(t *testing.T) {
 
 	valid := APIKey{Name: "a", Hash: hashOf("a")}
 	withClaim := APIKey{Name: "b", Hash: hashOf("b"), Claims: map[string]string{"tenant": "acme"}}
+	// A control: these keys are valid.
 	if err := ValidateAPIKeys([]APIKey{valid, withClaim}); err != nil {
 		t.Error(err)
 	}
@@ -289,7 +294,7 @@ func TestRevokedTokensAreRejected(t *testing.T) {
 	}
 
 	issued := clock.Now().Add(-time.Minute).Unix()
-	expect("before the revocation", jwt.MapClaims{"jti": "lost", "iat": issued}, nil)
+	expect("before the revocation", jwt.MapClaims{"jti": "lost", "iat": issued}, nil) // and is now cached
 
 	// One token of alice is revoked, and all tokens that bob has got so far.
 	for _, revoked := range []revocation.Revocation{{TokenID: "lost"}, {User: "bob"}} {
@@ -302,6 +307,8 @@ func TestRevokedTokensAreRejected(t *testing.T) {
 	expect("another token of the same user", jwt.MapClaims{"jti": "kept", "iat": issued}, nil)
 	expect("a token without ID", jwt.MapClaims{"iat": issued}, nil)
 
+	// Only bob's tokens from before the revocation end, and one without iat counts as such. The clock stands still, so
+	// "now" is the time of the revocation, which is not before it.
 	expect("a token of the revoked user", jwt.MapClaims{"sub": "bob", "iat": issued}, ErrOutdated)
 	expect("a token of the revoked user without time", jwt.MapClaims{"sub": "bob"}, ErrOutdated)
 	expect("a later token of the revoked user", jwt.MapClaims{"sub": "bob", "iat": clock.Now().Unix()}, nil)

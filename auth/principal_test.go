@@ -91,6 +91,7 @@ func TestPrincipalKeepsClaims(t *testing.T) {
 		}
 	}
 
+	// A request without a user has no claims, and no index panics.
 	if got := (Principal{}).Claim(0) + (Principal{}).Claim(-1); got != "" {
 		t.Errorf("got claim %q of no user", got)
 	}
@@ -129,6 +130,7 @@ func TestWholeNumbersInClaimsAreNormalized(t *testing.T) {
 		f(json.Number(unchanged), unchanged)
 	}
 
+	// Only numbers are normalized, not strings that look like one.
 	if got := forwardedText("20.0"); got != "20.0" {
 		t.Errorf("the string 20.0 has become %q", got)
 	}
@@ -155,11 +157,12 @@ func TestDotsInAClaimNameSelectNestedClaims(t *testing.T) {
 	f(`{"https://example.com/app": {"role": "a"}}`, "https://example.com/app.role", "a")
 	f(`{"resource_access": {"shop.example": {"roles": "a"}, "shop": {}}}`, "resource_access.shop.example.roles", "a")
 
-	// A claim with exactly that name wins, unless the rest of the path is not in it.
+	// A claim with exactly that name wins, even if it is null, unless the rest of the path is not in it.
 	f(`{"a.b": "exact", "a": {"b": "nested"}}`, "a.b", "exact")
 	f(`{"a.b": null, "a": {"b": "nested"}}`, "a.b", nil)
 	f(`{"a.b": {}, "a": {"b": {"c": "d"}}}`, "a.b.c", "d")
 
+	// Nothing is found in a string, in a list, or with stray dots.
 	f(`{"a": "b"}`, "a.b", nil)
 	f(`{"a": [{"b": "c"}]}`, "a.b", nil)
 	f(`{"a": {"b": "c"}}`, ".a.b.", nil)
@@ -188,7 +191,8 @@ func TestForwardedClaimsThatNoHeaderCanContain(t *testing.T) {
 	f("admin, auditor", Header{"X-Roles", "admin, auditor"})
 	f([]string{"admin", "auditor"}, Header{"X-Roles", "admin,auditor"})
 
-	// An element with a comma would look like two roles.
+	// An element with a comma would look like two roles, so it is left out, like one with a control character. If none
+	// remains, there is no header.
 	f([]string{"user,admin"})
 	f([]string{"user", "CN=Admins,OU=Groups", "a\rb", "auditor"}, Header{"X-Roles", "user,auditor"})
 

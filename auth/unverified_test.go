@@ -62,7 +62,7 @@ func TestForgedTokenCostsAboutItsLength(t *testing.T) {
 	for _, setup := range setups {
 		ring := newTestKeyring(t, nil)
 		verifier := mustNewVerifier(t, setup.issuers, Options{Now: newClock().Now, Keys: ring})
-		ring.Retain(verifier.KeySources())
+		ring.Retain(verifier.KeySources()) // loads the public key, if there is one
 
 		for shape, value := range values {
 			header := fmt.Sprintf(`{"alg":%q,"x":%%s}`, setup.algorithm)
@@ -76,7 +76,8 @@ func TestForgedTokenCostsAboutItsLength(t *testing.T) {
 				var err error
 				got := memoryFor(func() { _, err = verify(verifier, token) })
 
-				want := 16*len(token) + 64<<10 // short-lived copies of the text, and a new span for the stack
+				// Both numbers are allowances: 16 for short-lived copies of the text, and 64 KiB for a larger stack.
+				want := 16*len(token) + 64<<10
 				if !errors.Is(err, ErrInvalid) || got > want {
 					t.Errorf("%s, %s, %s: got %d bytes and %v, want at most %d and %v",
 						setup.name, part, shape, got, err, want, ErrInvalid)

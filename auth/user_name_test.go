@@ -19,8 +19,8 @@ func TestNameThatLooksHashedIsAnImitation(t *testing.T) {
 		PrintableName(strings.Repeat("a", 600)): true,
 
 		"ann":                   false,
-		"wait...hash:tag":       false,
-		hashed + "!":            false,
+		"wait...hash:tag":       false, // the marker, but no 32 digits
+		hashed + "!":            false, // the hash is not at the end
 		strings.Repeat("a", 40): false,
 	} {
 		if got := IsImitation(name); got != want {

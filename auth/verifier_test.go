@@ -65,7 +65,7 @@ func TestVerifyRejectsInvalidTokens(t *testing.T) {
 			c := testConfig()
 			c.Audience = []string{"shop"}
 			verifier := newTestVerifier(t, c, clock)
-			for range 2 { // the second time the token must not be in the cache
+			for range 2 { // twice: the first attempt must not leave the token in the cache as valid
 				if principal, err := verify(verifier, token); !errors.Is(err, ErrInvalid) || principal.User != "" {
 					t.Errorf("got %+v and %v, want no user and ErrInvalid", principal, err)
 				}
@@ -82,6 +82,7 @@ func TestVerifyRejectsInvalidTokens(t *testing.T) {
 		return signHS256(t, claims)
 	}
 
+	// A control: without a change, the token has a valid signature, issuer, user and expiry.
 	good := tokenWith(nil)
 	if _, err := verify(newTestVerifier(t, testConfig(), clock), good); err != nil {
 		t.Fatalf("the valid token is rejected: %v", err)
@@ -116,6 +117,7 @@ func TestVerifyRejectsInvalidTokens(t *testing.T) {
 	f("sub with NEL", tokenWith(jwt.MapClaims{"sub": "alice\u0085"}))
 	f("sub with a leading space", tokenWith(jwt.MapClaims{"sub": " alice"}))
 
+	// "crit" lists extensions that a verifier must understand, and the gateway supports none.
 	critical := jwt.NewWithClaims(jwt.SigningMethodHS256, goodClaims)
 	critical.Header["crit"] = []string{"exp"}
 	signed, err := critical.SignedString([]byte(testSecret))
@@ -130,7 +132,7 @@ func TestVerifyRejectsInvalidTokens(t *testing.T) {
 func TestTokenWithManyGroupsIsAccepted(t *testing.T) {
 	t.Parallel()
 	clock := newClock()
-	groups := slices.Repeat([]string{"5b1a2c3d-0000-4000-8000-0123456789ab"}, 1000)
+	groups := slices.Repeat([]string{"5b1a2c3d-0000-4000-8000-0123456789ab"}, 1000) // far more than that
 	token := signHS256(t, validClaims(clock, jwt.MapClaims{"groups": groups}))
 
 	principal, err := verify(newTestVerifier(t, testConfig(), clock), token)
@@ -229,6 +231,8 @@ func TestCacheRechecksTime(t *testing.T) {
 	f(testCase{after: 0, wantAccepted: true})                // this caches the token
 	f(testCase{after: 89 * time.Second, wantAccepted: true}) // a lifetime of 60 s, and the leeway
 	f(testCase{after: 90 * time.Second, wantAccepted: false})
+
+	// The clock goes back to the edge of the leeway before nbf, and beyond it. The refusals leave no trace.
 	f(testCase{after: -30 * time.Second, wantAccepted: true})
 	f(testCase{after: -31 * time.Second, wantAccepted: false})
 	f(testCase{after: 0, wantAccepted: true})
@@ -260,6 +264,7 @@ func TestExpiredTokensAreOutdated(t *testing.T) {
 				t.Error("the token is cached before its first use")
 			}
 
+			// Twice: the answer from the cache must be the same.
 			for range 2 {
 				_, err := policy.Authenticate(expired)
 				if !errors.Is(err, ErrInvalid) || errors.Is(err, ErrOutdated) != test.wantOutdated {
@@ -297,6 +302,8 @@ func TestVerifyCopiesItsInput(t *testing.T) {
 	if principal.User != "alice" || principal.Headers[0].Value != "alice" {
 		t.Errorf("the principal changed with the buffer: %+v", principal)
 	}
+
+	// The cache still finds the token, so its key does not point into the buffer either.
 	if _, err := verifier.cache.get(tokenKey([]byte(token)), verifier.tokenVersion(), clock.Now()); err != nil {
 		t.Error("the cached token changed with the buffer")
 	}
@@ -376,11 +383,13 @@ func FuzzVerify(f *testing.F) {
 	clock := newClock()
 	verifier := newTestVerifier(f, testConfig(), clock)
 	good := signHS256(f, validClaims(clock, nil))
+	// This caches the good token, so the fuzzer also looks for false hits in the cache.
 	if _, err := verify(verifier, good); err != nil {
 		f.Fatal(err)
 	}
 
 	none := base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`))
+	// The seeds: no algorithm and empty claims, a foreign secret, a NUL, and the good token with a suffix.
 	f.Add("Bearer " + none + ".e30.")
 	f.Add("Bearer " + sign(f, jwt.SigningMethodHS256, []byte("foreign"), validClaims(clock, nil)))
 	f.Add("bearer \x00")
@@ -401,6 +410,7 @@ func TestCachedTokenDoesNotAllocate(t *testing.T) {
 	token := signHS256(t, validClaims(clock, nil))
 	credentials := bearer(token)
 
+	// AllocsPerRun first makes one call that it does not count. That call verifies the token and caches it.
 	if n := testing.AllocsPerRun(100, func() { _, _ = Policy{Verifier: verifier}.Authenticate(credentials) }); n > 0 {
 		t.Errorf("%g allocations per remembered token", n)
 	}

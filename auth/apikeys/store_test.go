@@ -79,6 +79,7 @@ func TestDeletionByNameEndsOnlyKeysCreatedUpToItsTime(t *testing.T) {
 			store := newStore(clock)
 			addKey(t, store, Info{Name: "shop", CreatedAt: createdAt})
 
+			// The deletion arrives. It finds the key by its name, so the hash in the entry's key does not matter.
 			if _, err := store.set(write{key: entryKey(deletionEntry, secretHash{}), value: deletion}); err != nil {
 				t.Fatal(err)
 			}
@@ -103,6 +104,7 @@ func TestUpdateKeepsFieldsOfLaterReleases(t *testing.T) {
 	entry := keyEntry + strings.Repeat("x", 32)
 	_, _ = store.shared.Set(entry, []byte(`{"name": "shop", "only_from": "10.0.0.0/8"}`), time.Time{})
 
+	// A change of the expiry rewrites the key's own entry, which could lose the field.
 	if _, _, _, err := store.Update("shop", Patch{Scope: new("a"), ExpiresAt: &time.Time{}}); err != nil {
 		t.Fatal(err)
 	}
@@ -191,6 +193,8 @@ func TestLastUseCountsAllNodes(t *testing.T) {
 	if len(first.uses.byName) > 0 {
 		t.Error("the use of a deleted key remains")
 	}
+
+	// The old uses are still in Redis, but a key that was created after them ignores them.
 	addKey(t, first, Info{Name: "shop", CreatedAt: clock.Now().Add(time.Hour)})
 	if got := lastUse(); !got.IsZero() {
 		t.Errorf("a new key with the same name was used at %v", got)
@@ -205,7 +209,7 @@ func TestNewKeyDoesNotInheritTheLastUseOfItsName(t *testing.T) {
 	addKey(t, store, Info{Name: "shop", CreatedAt: clock.Now()})
 	store.RecordUse("shop", clock.Now())
 
-	clock.Advance(time.Second)
+	clock.Advance(time.Second) // uses have whole seconds, and one before the creation is ignored
 	if _, _, err := store.Delete("shop"); err != nil {
 		t.Fatal(err)
 	}
@@ -223,6 +227,7 @@ func TestUnknownPlansCountOnlyValidStoredKeys(t *testing.T) {
 	store := newStore(clock)
 	pro := map[string]string{"plan": "pro"}
 
+	// Three keys do not count: "file" is not stored, "expired" ends before the count, and "without" has no plan.
 	store.SetConfigured([]Info{{Name: "file", Claims: pro}})
 	addKey(t, store, Info{Name: "shop", Claims: pro})
 	addKey(t, store, Info{Name: "trial", Claims: pro, ExpiresAt: clock.Now().Add(time.Hour)})

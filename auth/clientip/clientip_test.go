@@ -48,7 +48,7 @@ func TestClientIsTheLastUntrustedAddress(t *testing.T) {
 	f("fe80::1%eth0", []string{"1.1.1.1"}, "1.1.1.1")
 	f("172.31.0.1", []string{"1.1.1.1"}, "1.1.1.1") // ::ffff:172.16.0.0/108 is 172.16.0.0/12
 	f("172.32.0.1", []string{"1.1.1.1"}, "172.32.0.1")
-	f("192.0.2.2", []string{"1.1.1.1"}, "192.0.2.2")
+	f("192.0.2.2", []string{"1.1.1.1"}, "192.0.2.2") // only 192.0.2.1 is trusted
 
 	// Trusted proxies and empty entries are skipped. 9.9.9.9 is forged by the client.
 	f(proxy, nil, proxy)
@@ -120,7 +120,7 @@ func TestNewResolverRejectsInvalidSettings(t *testing.T) {
 
 func TestIsTrustedProxy(t *testing.T) {
 	t.Parallel()
-	resolver := newTrusting(t, "10.1.2.3/8", "2001:db8::/32")
+	resolver := newTrusting(t, "10.1.2.3/8", "2001:db8::/32") // the first is all of 10.0.0.0/8
 	f := func(addr string, want bool) {
 		t.Helper()
 		t.Run(testutil.CaseName(addr), func(t *testing.T) {
@@ -164,6 +164,7 @@ func TestLimitKeyOfIPv6ClientIsItsNetwork(t *testing.T) {
 	f(netip.MustParseAddr("fe80::1%eth0"), "fe80::/64")
 	f(netip.Addr{}, "unknown")
 
+	// Another prefix length changes the keys of IPv6 clients only.
 	resolver.prefix = 56
 	f(netip.MustParseAddr("2001:db8:1:2ff::1"), "2001:db8:1:200::/56")
 	f(netip.MustParseAddr("1.2.3.4"), "1.2.3.4")
@@ -193,7 +194,8 @@ func TestLimitAddr(t *testing.T) {
 	f("10.1.2.3", "invalid IP") // the zero Addr
 }
 
-// Whatever two lines of X-Forwarded-For contain, the result is a plain address.
+// Whatever two lines of X-Forwarded-For contain, the result is a valid address, without a zone and not
+// mapped to IPv6.
 func FuzzClientIP(f *testing.F) {
 	resolver := newTrusting(f, "10.0.0.0/8", "fd00::/8")
 	peer := netip.MustParseAddr("10.0.0.1")
@@ -208,6 +210,7 @@ func FuzzClientIP(f *testing.F) {
 		}
 
 		// The entry that a trusted proxy appends decides, whatever the client sends.
+		// The chain is the part of the header that can be trusted: from the client's address on.
 		for _, appended := range []string{"1.2.3.4", "[1.2.3.4]:5, 10.9.9.9"} {
 			got, chain := resolver.ClientIP(peer, [][]byte{[]byte(first), []byte(second + "," + appended)})
 			if got.String() != "1.2.3.4" || chain != appended {

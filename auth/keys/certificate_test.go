@@ -35,7 +35,7 @@ func TestCertificateAsPublicKey(t *testing.T) {
 	f := func(name string, text []byte, want []any) {
 		t.Helper()
 		keys, err := parsePEM(text)
-		got := candidates(keys, "ES256", "")
+		got := candidates(keys, "ES256", "") // the keys that a token without a kid is tried with
 		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: got %v and the error %v, want %v", name, got, err, want)
 		}

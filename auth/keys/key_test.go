@@ -74,7 +74,7 @@ func encodePEM(blockType string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: blockType, Bytes: der})
 }
 
-// An invalid key does not affect the others, and the next key does not inherit its kid.
+// An invalid key is reported, but the keys before and after it are kept, each with its own kid.
 func TestInvalidKeyInFileCostsOneKey(t *testing.T) {
 	t.Parallel()
 	private := testkeys.Private()
@@ -191,7 +191,8 @@ func TestParseJWKSErrors(t *testing.T) {
 	f([]byte(`null`), "got none")
 	f(setWith(private.RSA, "use", "enc"), "got none")
 
-	// Weak or damaged keys. Their numbers are in base64url.
+	// Weak or damaged keys. Their numbers are in base64url: e and n are the exponent and the modulus of RSA, and x and
+	// y are the point on a curve.
 	f(testkeys.JWKS(t, good, testkeys.JWK(t, private.WeakRSA.Public())), "key 2: is an RSA key of 1024 bits")
 	f(setWith(private.RSA, "e", "AQ"), "out of range")                        // 1
 	f(setWith(private.RSA, "e", "AQAA"), "exponent 65536")                    // even
@@ -204,6 +205,7 @@ func TestParseJWKSErrors(t *testing.T) {
 	f(setWith(private.RSA, "alg", "HS256"), "does not support the algorithm") // an invitation to key confusion
 	f(setWith(private.P256, "alg", "ES384"), "does not support the algorithm")
 
+	// "oct" is a shared secret, and "d" the private part of a key.
 	f(testkeys.JWKS(t, good, map[string]any{"kty": "oct", "k": "c2VjcmV0"}), "must not be a secret or private key")
 	f(setWith(private.P256, "d", "AAAA"), "must not be a secret or private key")
 }

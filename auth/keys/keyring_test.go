@@ -26,6 +26,8 @@ func TestNodeGetsKeysWhenEndpointComesUp(t *testing.T) {
 		node.takeProviderDown()
 		verifier := node.configure()
 		node.expectToken(verifier, "a", auth.ErrUnavailable)
+
+		// The outage does not affect tokens that are signed with the issuer's secret.
 		if _, err := verify(verifier, sign(t, jwt.SigningMethodHS256, []byte(testSecret), "", "alice")); err != nil {
 			t.Errorf("a token that needs no public key: %v", err)
 		}
@@ -58,7 +60,7 @@ func TestDefaultClientDoesNotFollowRedirects(t *testing.T) {
 		return node.countFetches("ok")+node.countFetches("failed") > 0
 	})
 
-	node.expectToken(verifier, "a", auth.ErrUnavailable)
+	node.expectToken(verifier, "a", auth.ErrUnavailable) // the node has got no keys
 }
 
 // The first requests wait for the first keys, but at most for keys.MaxKeyWait, which is 1 s.
@@ -112,6 +114,7 @@ func TestUnknownKeyIDsCauseOneRefreshPerInterval(t *testing.T) {
 		node.expectToken(verifier, "a", nil)
 		time.Sleep(keys.JWKSInterval) // the minimum time between two fetches
 
+		// The first made-up kid causes a fetch. The others do not, up to the last millisecond of the interval.
 		before := node.fetches.Load()
 		for range 100 {
 			node.expectToken(verifier, "made-up", auth.ErrInvalid)
@@ -143,10 +146,10 @@ func TestCachedKeysAreUsedWhileEndpointIsDown(t *testing.T) {
 		time.Sleep(48 * time.Hour)
 
 		node.expectToken(verifier, "a", nil)
-		if got := node.countFetches("ok"); got != 1 {
+		if got := node.countFetches("ok"); got != 1 { // the one before the outage
 			t.Errorf("%g good fetches are counted, want 1", got)
 		}
-		if got := node.countFetches("failed"); got < 100 { // a loose bound: it tries again every 10 s
+		if got := node.countFetches("failed"); got < 100 { // 100 is arbitrary: it tries again every 10 s
 			t.Errorf("%g failed fetches are counted, want at least 100", got)
 		}
 	})
@@ -231,6 +234,8 @@ func TestInvalidKeySetsAreIgnoredAndCounted(t *testing.T) {
 		wantOutcome: "invalid",
 	})
 	f("empty", testCase{response: set(), wantOutcome: "invalid"})
+
+	// Without a response with status 200, the fetch counts as failed, even if the body has a good key.
 	f("status 500", testCase{response: answer(500, good), wantOutcome: "failed"})
 	f("redirect", testCase{response: answer(302, good), wantOutcome: "failed"})
 	f("never ends", testCase{response: jwksResponse{takes: time.Hour}, wantOutcome: "failed"})
@@ -283,6 +288,7 @@ func TestKeyFileIsReloaded(t *testing.T) {
 		writeAndWait([]byte("half a fi"))
 		node.expectToken(verifier, "a", nil)
 
+		// A complete file replaces key "a" with "b".
 		writeAndWait(testkeys.Named("b", testkeys.PEM(t, private.OtherP256.Public())))
 		node.expectToken(verifier, "a", auth.ErrInvalid)
 		node.expectToken(verifier, "b", nil)
@@ -318,7 +324,7 @@ func TestReplacedKeyIsFetched(t *testing.T) {
 			t.Errorf("a token of the new key: got %q, %v", p.User, err)
 		}
 		node.expectToken(verifier, "a", auth.ErrInvalid)
-		if n := node.fetches.Load(); n != 2 {
+		if n := node.fetches.Load(); n != 2 { // at the start, and for bob; alice's failure is too soon for a third
 			t.Errorf("%d fetches, want 2", n)
 		}
 	})
@@ -348,6 +354,7 @@ func TestReadyWithoutKeys(t *testing.T) {
 	t.Run("a reload adds the provider", func(t *testing.T) {
 		withNode(t, func(t *testing.T, node *testNode) {
 			node.takeProviderDown()
+			// The node starts without a JWKS URL, and so is ready. The reload adds the URL of a provider that is down.
 			node.configure(func(c *auth.Config) { c.JWKSURL = "" })
 
 			node.configure()

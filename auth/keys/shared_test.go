@@ -19,7 +19,7 @@ import (
 func withNodes(t *testing.T, n int, test func(t *testing.T, network *replicatedtest.Cluster, nodes []*testNode)) {
 	t.Helper()
 	t.Parallel()
-	testkeys.Private()
+	testkeys.Private() // generates the keys outside of the bubble
 	synctest.Test(t, func(t *testing.T) {
 		network := new(replicatedtest.Cluster)
 		nodes := make([]*testNode, n)

@@ -37,6 +37,7 @@ func TestRevokeChecksInput(t *testing.T) {
 	f(Revocation{TokenID: "a", Until: clock.Now().Add(maxTime + time.Second)},
 		"exp: must be at most a year from now, got 2024-")
 
+	// Exactly maxTime is still allowed.
 	longest := Revocation{TokenID: "a", Until: clock.Now().Add(maxTime)}
 	revocations := newTestList(clock)
 	if _, _, err := revocations.Revoke(longest); err != nil || len(revocations.All()) != 1 {
@@ -88,6 +89,7 @@ func TestRevocationLastsUntilItsTokenHasExpired(t *testing.T) {
 	revoke(t, list, Revocation{TokenID: "a", Until: clock.Now().Add(time.Minute)}) // does not shorten it
 
 	clock.Advance(time.Hour + margin/2) // after the exp, within the margin
+	// The arguments are a token's user, ID and iat. Only the ID matters for this revocation.
 	if !list.IsRevoked("bob", "a", time.Time{}) {
 		t.Error("just after its exp, the token is no longer revoked")
 	}
@@ -113,6 +115,7 @@ func TestRevocationsCanBeDeleted(t *testing.T) {
 				nodes := []*List{New(network.Add(newClock().Now)), New(network.Add(skewed.Now))}
 
 				// The nodes take turns: the first revokes, and the second deletes the revocation.
+				// Both revocations cover the token that is checked: bob's, with the ID "a" and no iat.
 				for step, wantRevoked := range []bool{true, false, true, false, true} {
 					write := nodes[1].Delete
 					if wantRevoked {
@@ -167,6 +170,7 @@ func TestANodeThatLacksARevocationDoesNotShortenIt(t *testing.T) {
 		t.Errorf("it lasts until %v, want at least %v", all[0].Until, want)
 	}
 
+	// One deletion removes what both nodes have written.
 	_, _, _ = second.Delete(Revocation{User: "bob"})
 	if len(second.All()) > 0 {
 		t.Errorf("after the deletion, there is still %v", second.All())
