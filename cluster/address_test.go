@@ -62,6 +62,7 @@ func TestDetectedAddressIsNeverUnspecified(t *testing.T) {
 	f("a peer in another network", []string{"192.0.2.1:7946"})
 }
 
+// To rebind is to advertise another address. A node without any route has no better one, and keeps its own.
 func TestNodeRebindsIfNoRouteToAPeerStartsAtItsAddress(t *testing.T) {
 	t.Parallel()
 	advertised := netip.MustParseAddr("10.0.0.1")
@@ -104,6 +105,7 @@ func TestProbeSucceedsOnlyWhilePeerListens(t *testing.T) {
 	peer := startPeer(t, peerOptions("a"))
 	toPeer := route{peer: netip.MustParseAddrPort(peer.Addr())}
 
+	// probe returns the local address of its connection. It has a timeout, so a busy machine may need several.
 	testutil.Eventually(t, "the peer responds in time", func() bool {
 		local, ok := toPeer.probe(t.Context())
 		return ok && local == netip.MustParseAddr("127.0.0.1")
@@ -168,6 +170,7 @@ func TestLocalAddrsAreTheBoundAndAdvertisedOnes(t *testing.T) {
 	f(notListening, "10.9.9.9:7000", true)
 	f(notListening, "127.0.0.1:7946", false)
 
+	// A node that listens on 0.0.0.0 also has each address of this machine.
 	interfacesAfter := interfaceAddrs()
 	for _, ip := range interfacesBefore {
 		if slices.Contains(interfacesAfter, ip) { // other programs may add and remove interfaces meanwhile
@@ -197,7 +200,7 @@ func TestNodeWithMembersCorrectsItsAddress(t *testing.T) {
 	if err := peer.rebind(netip.MustParseAddr("127.0.0.1")); err != nil {
 		t.Fatal(err)
 	}
-	peer.table.record(peer.table.reset(), newNode("b"))
+	peer.table.record(peer.table.reset(), newNode("b")) // reset returns the generation that record needs
 
 	// Its join list resolves to the machine's real network, where its own port answers the probe.
 	rightAddr := netip.AddrPortFrom(machineIP, uint16(peer.instance.Load().port))
@@ -210,6 +213,7 @@ func TestNodeWithMembersCorrectsItsAddress(t *testing.T) {
 	}
 
 	allResolved = true
+	// The check probes that address with a timeout, so a busy machine may need several.
 	testutil.Eventually(t, "the node advertises the network of its peers", func() bool {
 		err := peer.checkAdvertisedAddr(t.Context(), joinAddrs, allResolved)
 		return err == nil && peer.Addr() == rightAddr.String()

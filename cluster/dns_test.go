@@ -24,7 +24,7 @@ func TestPeersAreFoundWithSlowDNS(t *testing.T) {
 		}
 
 		peer := newPeer(peerOptions("a", "b.test:1", "c.test:2", "d.test:3"))
-		peer.instance.Store(&instance{})
+		peer.instance.Store(&instance{}) // resolvePeers reads the node's own addresses from it, to leave them out
 		peer.joiner.resolver = dns.NewResolver(dns.Options{StaleDelay: staleDNSDelay, Lookup: slowLookup})
 		defer peer.joiner.resolver.Close()
 
@@ -36,6 +36,7 @@ func TestPeersAreFoundWithSlowDNS(t *testing.T) {
 			t.Errorf("got %v after %s, want three peers after %s", got, time.Since(began), delay)
 		}
 
+		// DNS is as slow as before, so a later attempt uses the previous addresses after staleDNSDelay (2 s).
 		got, _ = peer.joiner.resolvePeers(t.Context())
 		if len(got) != 3 {
 			t.Errorf("a later attempt got %v, want three peers", got)

@@ -36,6 +36,7 @@ func TestKeysAreReplacedInRunningCluster(t *testing.T) {
 		{newKey, testKey}, // send with it
 		{newKey},          // drop the old key
 	}
+	// One peer after the other takes each step, and messages must arrive in each mixed state.
 	for step, keys := range steps {
 		for i, peer := range peers {
 			if err := peer.UseKeys(keys); err != nil {
@@ -48,6 +49,7 @@ func TestKeysAreReplacedInRunningCluster(t *testing.T) {
 		t.Errorf("%v messages were rejected", got)
 	}
 
+	// Two newcomers try to join: one with testKey, the default of peerOptions, and one with the new key.
 	withOldKey := startPeer(t, peerOptions("old", peers[0].Addr()))
 	join(t, withOldKey)
 	opts := peerOptions("new", peers[0].Addr())

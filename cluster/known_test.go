@@ -16,6 +16,7 @@ func TestFailedMemberStaysKnownForTenMinutes(t *testing.T) {
 	started := clock.Now()
 	table := newMemberTable(Member{Name: "self", Self: true}, clock.Now)
 	join := func(name string, host byte) {
+		// 0 is the generation of a new table. It ignores events of any other.
 		table.record(0, &memberlist.Node{Name: name, Addr: net.IPv4(10, 0, 0, host), Port: 7946})
 	}
 	expect := func(what string, want int) {
@@ -25,7 +26,7 @@ func TestFailedMemberStaysKnownForTenMinutes(t *testing.T) {
 		}
 	}
 
-	// In its first ten minutes, the node also counts the two addresses of its join list.
+	// In its first ten minutes, the node also counts the two addresses of its join list (true: all resolved).
 	table.setJoinAddrs([]string{"10.0.0.1:7946", "10.0.0.2:7946"}, true)
 	expect("started without a network", 3)
 	clock.Advance(10 * time.Minute)
@@ -42,6 +43,7 @@ func TestFailedMemberStaysKnownForTenMinutes(t *testing.T) {
 	table.remove(0, "a restarted")
 	expect("it has failed again", 4)
 
+	// A removal is a failure, unless the member has announced that it leaves.
 	table.markLeaving("b")
 	table.remove(0, "b")
 	expect("one has left", 3)

@@ -35,6 +35,7 @@ func TestMemberlistLinesBecomeJSONWithTheirLevel(t *testing.T) {
 	f("[WARN] memberlist: text", `{"level":"warn","message":"text"}`)
 	f("[ERR] memberlist: text", `{"level":"error","message":"text"}`)
 	f("[ERR] Failed to x", `{"level":"error","message":"Failed to x"}`)
+	// A line without a known level is logged whole, at level debug.
 	f("[ODD] text", `{"level":"debug","message":"[ODD] text"}`)
 	f("plain", `{"level":"debug","message":"plain"}`)
 }
@@ -47,7 +48,7 @@ func TestLogWriterLimitsLines(t *testing.T) {
 		var out bytes.Buffer
 		w := newWriter(&out, newMetrics(nil))
 
-		for i := range 50 * logBurst {
+		for i := range 50 * logBurst { // any number far above the limit
 			fmt.Fprintf(w, "[ERR] memberlist: garbage %d\n", i)
 		}
 

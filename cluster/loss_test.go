@@ -17,6 +17,7 @@ func TestOnLossIsCalledWhenMessagesMayBeLost(t *testing.T) {
 		var calls atomic.Int32
 		(&Peer{table: table}).OnLoss(func() { calls.Add(1) })
 
+		// The first letter of a name sets its address. 0 is the generation of a new table, whose events count.
 		join := func(name string) {
 			table.record(0, &memberlist.Node{Name: name, Addr: net.IPv4(10, 0, 0, name[0]), Port: 7946})
 		}
@@ -35,6 +36,7 @@ func TestOnLossIsCalledWhenMessagesMayBeLost(t *testing.T) {
 		join("b restarted")
 		expectNewCalls("a scale-up and a restart", 0)
 
+		// A removal without markLeaving is a failure.
 		table.remove(0, "a")
 		expectNewCalls("a failure", 1)
 		join("a")
@@ -45,6 +47,7 @@ func TestOnLossIsCalledWhenMessagesMayBeLost(t *testing.T) {
 		join("a restarted")
 		expectNewCalls("a new process is back", 1) // it joins while "a" is still lost
 
+		// After lostTTL, an hour, "a" no longer counts as lost, so a new process is no sign of a loss.
 		time.Sleep(lostTTL + time.Second)
 		table.lostAddrs() // expires the lost member
 		join("c")

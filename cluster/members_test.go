@@ -18,6 +18,7 @@ func TestMemberTableListsMembersByName(t *testing.T) {
 	clock := newClock()
 	started := clock.Now()
 	table := newMemberTable(Member{Name: "self", Self: true}, clock.Now)
+	// 0 is the generation of a new table. memberlist reports this node too, which sets its address but not its Since.
 	table.record(0, newNode("self"))
 	table.record(0, newNode("b"))
 
@@ -72,6 +73,7 @@ func TestMemberTableShowsLatestRestart(t *testing.T) {
 				t.Errorf("got %v, want new and self", got)
 			}
 
+			// The older name was only hidden.
 			table.remove(0, "new")
 			if got := table.members(); table.size() != 2 || got[0].Name != "old" {
 				t.Errorf("got %v, want old again and self", got)
@@ -113,12 +115,13 @@ func TestMemberTableKeepsAddressesOfLostMembers(t *testing.T) {
 	table.record(0, newNode("c"))
 	newGeneration := table.reset()
 	expectLost("lost because this node changed its address", 1)
-	table.record(0, newNode("d"))
+	table.record(0, newNode("d")) // ignored, so this node stays alone
 	table.remove(0, "c")
 	if table.size() != 1 {
 		t.Error("an event from before the address change counts")
 	}
 
+	// The lost "c" expires just after lostTTL. "d" is alive, and so is not lost.
 	table.record(newGeneration, newNode("d"))
 	clock.Advance(lostTTL + 1)
 	expectLost("an hour later", 0)
@@ -150,6 +153,7 @@ func TestDepartedMembersAreNotExpected(t *testing.T) {
 	}
 
 	expect("alone", 1)
+	// The join list has four others. The second argument says whether all of its names have resolved.
 	table.setJoinAddrs([]string{"10.0.1.1:7946", "10.0.1.2:7946", "10.0.1.3:7946", "10.0.1.4:7946"}, true)
 	expect("before it has joined", 5)
 	table.setJoinAddrs([]string{"10.0.1.1:7946"}, false) // incomplete, so the longer list stays
@@ -171,6 +175,7 @@ func TestDepartedMembersAreNotExpected(t *testing.T) {
 	table.markLeaving("member-2")
 	expect("it had left, but the message came late", 3)
 
+	// A member that returns is expected again, but its departure stays counted.
 	table.record(0, member(1, Meta{}))
 	expect("the first is back", 4)
 	table.setJoinAddrs(nil, true)
@@ -188,6 +193,7 @@ func TestDrainedMemberDepartsOnce(t *testing.T) {
 	member := newNode("a")
 	table.record(0, member)
 
+	// Three events tell of one departure: the member drains, disappears, and says that it leaves.
 	member.Meta = wireMeta{Meta: Meta{Draining: true}}.encode()
 	table.record(0, member)
 	table.remove(0, "a")
@@ -243,7 +249,7 @@ func TestMetaOfOtherSendersIsDecoded(t *testing.T) {
 
 	f("an earlier release", `{"started":5,"version":"v1","without_redis":true}`,
 		wireMeta{Started: 5, Version: "v1", Meta: Meta{WithoutRedis: true}})
-	f("another program", "v1", wireMeta{})
+	f("another program", "v1", wireMeta{}) // not JSON, so it is ignored
 }
 
 // memberlist holds a lock while it reports events, so the table must not wait for a reader of changes.
@@ -251,6 +257,7 @@ func TestMemberTableNeverBlocks(t *testing.T) {
 	t.Parallel()
 	table := newMemberTable(Member{Name: "self", Self: true}, time.Now)
 
+	// Meanwhile, readers must always see at least this node. The numbers of readers, reads and names are arbitrary.
 	var readers sync.WaitGroup
 	for range 2 {
 		readers.Go(func() {
@@ -270,6 +277,7 @@ func TestMemberTableNeverBlocks(t *testing.T) {
 	}
 	readers.Wait()
 
+	// A table that blocks never gets here. Each member was removed again, which leaves this node.
 	if table.size() != 1 {
 		t.Errorf("got size %d, want 1", table.size())
 	}
@@ -312,7 +320,7 @@ func TestLateMetadataIsIgnored(t *testing.T) {
 	table.recordMeta("b", older)
 	expectWithoutRedis(1, "a late message")
 
-	gossip(wireMeta{Started: 2})
+	gossip(wireMeta{Started: 2}) // a new process, which has Redis
 	expectWithoutRedis(0, "a restart")
 	table.recordMeta("b", newer)
 	expectWithoutRedis(0, "a message from before the restart")

@@ -31,7 +31,7 @@ func TestMessagesUseOpenConnections(t *testing.T) {
 		opts.Config.Bind = fmt.Sprint("127.0.0.1:", port)
 		relay := startRecorder(t, opts.Config.Bind)
 		opts.Config.Advertise = relay.addr
-		opts.rejoin = time.Hour
+		opts.rejoin = time.Hour                     // a further attempt to join would open a connection
 		opts.tune = func(conf *memberlist.Config) { // nothing else opens connections
 			fastGossip(conf)
 			conf.PushPullInterval = 0

@@ -57,6 +57,7 @@ func TestPeerWithoutBindAddressIsAClusterOfOne(t *testing.T) {
 		Now:        func() time.Time { return started },
 	})
 
+	// Joining and broadcasting do nothing, but must neither block nor panic.
 	send := peer.AddState("records", newRecords("one"))
 	peer.Join(t.Context())
 	send([]byte("to nobody"))
@@ -66,6 +67,7 @@ func TestPeerWithoutBindAddressIsAClusterOfOne(t *testing.T) {
 		t.Errorf("members differ (-want +got):\n%s", diff)
 	}
 
+	// The health score 0 means healthy.
 	if peer.Size() != 1 || peer.HealthScore() != 0 || peer.Name() != "one" || peer.Addr() != "" {
 		t.Errorf("got size %d, health %d, name %q, address %q; want 1, 0, one and no address",
 			peer.Size(), peer.HealthScore(), peer.Name(), peer.Addr())
@@ -97,6 +99,7 @@ func TestPeersShareMembersAndRecords(t *testing.T) {
 		t.Errorf("members differ (-want +got):\n%s", diff)
 	}
 
+	// A small record, one that is far too large for a UDP packet, and one that is replaced by a newer version.
 	send[0](records[0].Set([]byte("small")))
 	send[1](records[1].Set(bytes.Repeat([]byte("L"), 20_000)))
 	send[2](records[2].Set([]byte("old")))
@@ -194,7 +197,7 @@ func TestPeersNoticeCrashAndRestart(t *testing.T) {
 	})
 }
 
-// A node whose address changes stays the same member and keeps its records.
+// A node whose address changes stays the same member, and can still share records.
 func TestMemberChangesAddress(t *testing.T) {
 	t.Parallel()
 	needLoopback(t, "127.0.0.3")
@@ -210,6 +213,7 @@ func TestMemberChangesAddress(t *testing.T) {
 	mover.Join(t.Context())
 	testutil.Eventually(t, "four members", func() bool { return peers[2].Size() == 4 && mover.Size() == 4 })
 
+	// After each move, the member has the same name and metadata, and its broadcasts arrive.
 	for _, newIP := range []string{"127.0.0.2", "127.0.0.3"} {
 		if err := mover.rebind(netip.MustParseAddr(newIP)); err != nil {
 			t.Fatal(err)
@@ -261,7 +265,7 @@ func TestLostAddressIsNoticed(t *testing.T) {
 func TestFailedAddressChangeIsRetried(t *testing.T) {
 	t.Parallel()
 	opts := peerOptions("mover")
-	opts.Config.Bind = "0.0.0.0:0"
+	opts.Config.Bind = "0.0.0.0:0" // listens on the new address too
 	mover := startPeer(t, opts)
 	newIP := netip.MustParseAddr("127.0.0.2")
 	bind := mover.instance.Load().local.bind
@@ -348,7 +352,8 @@ func TestJoinEndsWithContext(t *testing.T) {
 
 	peer.Join(ctx) // must not wait
 
-	// One address refuses the connection, and one does not resolve. The empty entry is ignored.
+	// The first attempt alone has two failures: one address refuses the connection, and one does not resolve. The
+	// empty entry is no address. Later attempts add more.
 	testutil.Eventually(t, "failures are counted", func() bool {
 		return counterValue(t, peer.metrics.joinFailures) >= 2
 	})
@@ -378,6 +383,7 @@ func TestWaitForSyncWaitsForAllPeers(t *testing.T) {
 	})
 
 	// The attempt to reach the slow peer hangs for a minute (see fastGossip), so only the context ends this wait.
+	// Its 20 ms are arbitrary.
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
 	joining.WaitForSync(ctx)
@@ -394,7 +400,7 @@ func TestWaitForSyncWaitsForAllPeers(t *testing.T) {
 func TestJoinListContainsOwnAddress(t *testing.T) {
 	t.Parallel()
 	p := startPeer(t, peerOptions("one"))
-	p.joiner.peers = []string{p.Addr()}
+	p.joiner.peers = []string{p.Addr()} // the join list, set late because the port was not known before
 
 	join(t, p)
 
@@ -473,14 +479,14 @@ func TestPeersJoinOverCustomTransport(t *testing.T) {
 		}
 		opts := peerOptions(name)
 		opts.Transport = transport
-		opts.Config.Bind = ""
+		opts.Config.Bind = "" // the transport has its own address
 		return opts
 	}
 
 	first := startPeer(t, withOwnTransport("a"))
 	second := startPeer(t, withOwnTransport("b"))
 
-	second.joiner.peers = []string{first.Addr(), second.Addr()}
+	second.joiner.peers = []string{first.Addr(), second.Addr()} // its join list, which also names itself
 	join(t, second)
 
 	if memberNames(second) != "a b" {
@@ -552,6 +558,7 @@ func TestPeerExportsItsMetrics(t *testing.T) {
 	send([]byte("hello"))
 	testutil.Eventually(t, "a message is counted", func() bool { return counterValue(t, sender.metrics.sent) == 1 })
 
+	// The number of series of each metric, not their values. All are exported from the start.
 	wantSeries := map[string]int{
 		"gateway_cluster_nodes":                1,
 		"gateway_cluster_clock_offset_seconds": 1,

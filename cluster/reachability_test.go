@@ -30,13 +30,13 @@ func TestNodeThatNoMemberReachesIsUnreachable(t *testing.T) {
 		waitForChecks(2 * silentChecks)
 		expectUnreachable("alone from the start", false)
 
-		peer.table.record(0, newNode("other"))
+		peer.table.record(0, newNode("other")) // a member joins, but never makes contact
 		waitForChecks(silentChecks - 1)
 		expectUnreachable("a short silence", false)
 		waitForChecks(1)
 		expectUnreachable("a long silence", true)
 
-		peer.table.remove(0, "other")
+		peer.table.remove(0, "other") // without markLeaving, so it is lost
 		waitForChecks(2 * silentChecks)
 		expectUnreachable("the other node is lost", true)
 
@@ -44,7 +44,7 @@ func TestNodeThatNoMemberReachesIsUnreachable(t *testing.T) {
 		waitForChecks(1)
 		expectUnreachable("the other node is back, but silent", true)
 
-		peer.wasReached.Store(true)
+		peer.wasReached.Store(true) // as a probe from a member does
 		waitForChecks(1)
 		expectUnreachable("a probe has arrived", false)
 		waitForChecks(silentChecks)

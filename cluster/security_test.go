@@ -18,6 +18,7 @@ func TestRecordedGossipCannotBeRead(t *testing.T) {
 	receiver.AddState("records", received)
 	recorder := startRecorder(t, receiver.Addr())
 
+	// The sender joins through the recorder, and joining transfers its record.
 	sender := startPeer(t, peerOptions("the-sender", recorder.addr))
 	sent := newRecords("the-sender")
 	sender.AddState("records", sent)
@@ -45,6 +46,7 @@ func TestRecordedGossipCannotBeReplayed(t *testing.T) {
 	receiver.AddState("records", received)
 	recorder := startRecorder(t, receiver.Addr())
 
+	// The sender joins through the recorder, and joining transfers its record.
 	sender := startPeer(t, peerOptions("sender", recorder.addr))
 	sent := newRecords("sender")
 	sender.AddState("records", sent)

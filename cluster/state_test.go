@@ -11,7 +11,7 @@ import (
 )
 
 // If one state cannot be encoded or merged, the others are still synced. States are sent in the order of their keys, so
-// the good one comes after two that fail.
+// the good one comes after two that fail, and before a third. It must get "full", the state of each blob.
 func TestAntiEntropySkipsFailingStates(t *testing.T) {
 	t.Parallel()
 	sender := startPeer(t, Options{Name: "sender"})
@@ -77,7 +77,8 @@ func TestReceiveCopiesAndNeverBlocks(t *testing.T) {
 	receiver.NotifyMsg(msg)
 	clear(msg)
 
-	// Of twice as many messages as the inbox holds (inboxSize), half are dropped, give or take the first message.
+	// Of twice as many messages as the inbox holds (inboxSize), half are dropped, or one more if the first message is
+	// still in the inbox. The -1 is slack.
 	for range 2 * inboxSize {
 		receiver.NotifyMsg([]byte{wire.Version})
 	}
@@ -98,7 +99,7 @@ func TestInboxIsBounded(t *testing.T) {
 	receiver := delegate{p: peer}
 
 	// While Merge is blocked, 20 messages of just over 4 MiB arrive. Merge holds at most one of them, and the inbox of
-	// 16 MiB (maxInboxBytes) has room for three.
+	// 16 MiB (maxInboxBytes) has room for three. So at least 20 - 1 - 3 = 16 are dropped.
 	large := appendEnvelope([]byte{wire.Version}, envelope{topic: "k", data: make([]byte, MaxMessageBytes)})
 	for range 20 {
 		receiver.NotifyMsg(large)
@@ -113,7 +114,7 @@ func TestInboxIsBounded(t *testing.T) {
 	close(slow.hold)
 	testutil.Eventually(t, "all messages are merged", func() bool { return peer.inbox.bytes.Load() == 0 })
 
-	// The inbox accepts messages again. This one is truncated.
+	// The inbox accepts messages again. This one is truncated, so the count of rejections shows that it was read.
 	receiver.NotifyMsg([]byte{wire.Version, 1})
 	testutil.Eventually(t, "malformed state is counted", func() bool {
 		return counterValue(t, peer.metrics.rejected.WithLabelValues("state")) == 1
@@ -158,6 +159,7 @@ func TestDecodeEnvelopes(t *testing.T) {
 		{name: "nothing"},
 		{name: "only the version", message: []byte{wire.Version}},
 		{name: "two envelopes", message: message, want: envelopes},
+		// A later version is read like this one, so that releases can be mixed.
 		{name: "a later version", message: append([]byte{wire.Version + 1}, message[1:]...), want: envelopes},
 		{name: "the last byte is missing", message: message[:len(message)-1], wantErr: "message is truncated"},
 		{name: "version 0", message: []byte{0, 1}, wantErr: "message has no version"},

@@ -82,7 +82,7 @@ func TestIdleSenderRemovesOnlyItself(t *testing.T) {
 	}
 	current := sendPacket()
 
-	transport.removeIdle(old)
+	transport.removeIdle(old) // what the old sender does when its timeout fires
 
 	if got := sendPacket(); got != current {
 		t.Error("the old sender has removed the new one, which would never end")
@@ -115,6 +115,7 @@ func TestHangingReceiverDelaysNoOtherMember(t *testing.T) {
 		t.Errorf("%d of %d packets were dropped, want at least %d", got, sent, sent-kept)
 	}
 
+	// While that queue is full, a packet to another member arrives.
 	if _, err := sender.WriteTo([]byte("packet"), healthy.port.Addr().String()); err != nil {
 		t.Fatal(err)
 	}
@@ -193,6 +194,7 @@ func TestConnectionLastsAsLongAsItsKey(t *testing.T) {
 	}
 	defer conn.Close()
 
+	// The receiver sends nothing, so this read ends when it closes the connection.
 	closed := make(chan struct{})
 	go func() {
 		_, _ = io.Copy(io.Discard, conn)
