@@ -146,7 +146,7 @@ func TestDemoSurvivesEachFailureThatItOffers(t *testing.T) {
 	// A failing upstream opens its breaker, which closes when it has healed.
 	session.enter("fail users", "upstream users responds with 503")
 	waitForStatus(503, "breaker opened")
-	session.enter("status", "failing")
+	session.enter("status", "failing") // the command status shows the upstream as failing
 
 	session.enter("heal users", "upstream users works again")
 	waitForStatus(200, "breaker closed")
@@ -160,6 +160,7 @@ func TestDemoSurvivesEachFailureThatItOffers(t *testing.T) {
 		return status == 200
 	})
 
+	// This is like Ctrl-C.
 	session.stop()
 	if code := session.waitForExit(); code != 0 {
 		t.Errorf("got exit code %d, want 0", code)
@@ -307,6 +308,7 @@ func TestPortInUseNamesItsFlag(t *testing.T) {
 	defer taken.Close()
 
 	addr := taken.Addr().String()
+	// Two flags name the taken port, and both must be reported. With 0, the system picks the other ports.
 	code, out := runDemo(t, "-config config.yaml -node-port 0 -gossip-port 0 -upstream-port 0 -redis-port 0"+
 		" -port "+port(addr)+" -admin-port "+port(addr))
 	if code != 1 {
@@ -353,6 +355,7 @@ func TestAdminTokenAllowsChanges(t *testing.T) {
 	url := session.find(`cluster page (http://[^/\s]+)`) + "/cache/purge"
 
 	resp := harness.Request(t, http.MethodPost, url, `{"all": true}`, "Authorization", "Bearer "+token)
+	// 202 means that the change is applied, but not durable yet. Either status shows that the token was accepted.
 	if resp.Status != http.StatusOK && resp.Status != http.StatusAccepted {
 		t.Errorf("got %d and %s, want a purge", resp.Status, resp.Body)
 	}

@@ -52,6 +52,7 @@ func startDemo(t *testing.T, options demoOptions) *demoSession {
 	changes := append([]string{"timeout_ms: 50 ", "timeout_ms: 1000 "}, options.configChanges...)
 	d.write(d.config, harness.QuotasAtNoon(strings.NewReplacer(changes...).Replace(d.read("config.yaml"))))
 
+	// Each flag names the first port of a range: three for the nodes' ports of each kind, and five for the upstreams.
 	ports := testutil.Ports(t, 16)
 	args := []string{
 		"-node-port", strconv.Itoa(ports[0]),
@@ -144,7 +145,7 @@ func (d *demoSession) waitForExit() int {
 	return <-d.exitCode
 }
 
-// enter types a command and waits for its result.
+// enter types a command, and waits until the output has a line that contains result.
 func (d *demoSession) enter(command, result string) {
 	d.t.Helper()
 	if _, err := io.WriteString(d.input, command+"\n"); err != nil {

@@ -58,6 +58,7 @@ func TestREADME(t *testing.T) {
 		hasVisitors:   true,
 		configChanges: []string{"rps: 200, burst: 250", "rate: 1, per: hour, burst: 250, strict: false"},
 	})
+	// The README's addresses and paths become those of this demo.
 	rows := session.readmeRows(strings.NewReplacer(
 		"127.0.0.1:8080", session.gateway,
 		"127.0.0.1:8081", session.find(`node-1 +(http://\S+)`),
@@ -80,6 +81,7 @@ func TestREADME(t *testing.T) {
 	retries := rows[1]
 	expectOutput(jwt.try[0]+" "+retries.try[0], session.span(retries.see, 0))
 
+	// The third row finds these two retries in the metrics.
 	metrics := rows[2]
 	oneLine := regexp.MustCompile(`^gateway_upstream_retries_total\S+ 2\n$`)
 	testutil.Eventually(t, "the metrics have one line with two retries", func() bool {
@@ -95,16 +97,16 @@ func TestREADME(t *testing.T) {
 			t.Errorf("got %q, want a count from %d to the burst of 250", output, least)
 		}
 	}
-	expectAdmitted(200) // a node may keep some leased tokens
+	expectAdmitted(200) // the 50 below the burst are slack for leased tokens that a node keeps
 
 	session.enter(redisOutage.try[0], "redis is stopped")
-	expectAdmitted(0) // the first flood has used up the burst
+	expectAdmitted(0) // the first flood has used up the burst, so only the upper bound counts
 
 	// The upstream fails, and the visitors' requests open its breakers.
 	breakers := rows[5]
 	session.enter(breakers.try[0], "upstream users responds with 503")
 	testutil.Eventually(t, "each node has an open breaker", func() bool {
-		fmt.Fprintln(session.input, session.span(breakers.try, 1))
+		fmt.Fprintln(session.input, session.span(breakers.try, 1)) // types "status"
 		isOpenOn := func(node string) bool {
 			return session.output.Line(node, "up, ", session.span(breakers.see, 0)) != ""
 		}
@@ -113,7 +115,7 @@ func TestREADME(t *testing.T) {
 
 	// A change of one node's file is reported.
 	versions := rows[6]
-	expectOutput(versions.try[0], "")
+	expectOutput(versions.try[0], "") // appends to the file of node-2, and prints nothing
 	session.waitFor(session.span(versions.see, 0))
 
 	// The upstream heals, and a node is killed.

@@ -30,8 +30,8 @@ func TestTutorial(t *testing.T) {
 
 	allNodes := []string{"200 by node 1", "200 by node 2", "200 by node 3"}
 	breakerOpen := []string{`503 in \d`, `"code":"circuit-open"`, `Retry-After: \d`}
-	// At its start, the demo lets these customers search (see sendCustomerTraffic). initech tries 53 times. The quotas
-	// of the plans are in config.yaml.
+	// At its start, the demo lets these customers search (see sendCustomerTraffic). The column "used" has their
+	// numbers of searches, but initech tries 53 times and is stopped at 50. The plans' quotas are in config.yaml.
 	usageReport := `^key,used,limit,plan,quota
 acme,180,searches,pro,200
 globex,110,searches,enterprise,unlimited
@@ -46,7 +46,8 @@ hooli,21,`
 		{
 			command: "fail public",
 			result:  "upstream public responds with 503",
-			want:    []string{`HTTP/1.1 200`, `Cache-Status: gateway; .*detail=`},
+			// The cache answers in place of the failing upstream.
+			want: []string{`HTTP/1.1 200`, `Cache-Status: gateway; .*detail=`},
 		},
 		{
 			command: "flood users",
@@ -137,7 +138,7 @@ func (d *demoSession) tripBreaker(script string) string {
 	requests, last, _ := strings.Cut(script, "curl -i ")
 	output := d.runShell(requests)
 
-	d.waitForMetric("gateway_breaker_state", 3, `backend="`+d.find(`users +http://([\d.:]+)`)+`"`) // open
+	d.waitForMetric("gateway_breaker_state", 3, `backend="`+d.find(`users +http://([\d.:]+)`)+`"`) // 3 means open
 	return output + d.runShell("TOKEN="+d.token+"\ncurl -i "+last)
 }
 

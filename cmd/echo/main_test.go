@@ -19,7 +19,7 @@ func TestFlagsWinOverVariablesAndDefaults(t *testing.T) {
 		t.Run(testutil.CaseName(env, args), func(t *testing.T) {
 			t.Helper()
 			for _, key := range []string{"ECHO_ADDR", "ECHO_NAME", "ECHO_LOGIN_ADDR", "GATEWAY_ENV"} {
-				t.Setenv(key, env[key])
+				t.Setenv(key, env[key]) // empty, unless the case sets it
 			}
 
 			got, err := parse(strings.Fields(args), io.Discard)

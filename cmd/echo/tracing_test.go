@@ -31,7 +31,7 @@ func TestOnlySampledTracesAreContinued(t *testing.T) {
 	traced.Header.Set("Traceparent", "00-"+hex.EncodeToString([]byte("a-16-byte-trace!"))+"-b7ad6b7169203331-01")
 	handler.ServeHTTP(httptest.NewRecorder(), traced)
 	handler.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodOptions, "/", nil))
-	flush(time.Hour)
+	flush(time.Hour) // exports the spans now; the hour is only a timeout
 
 	// Protobuf stores IDs and names as they are.
 	wantExported := map[string]bool{"a-16-byte-trace!": true, "users-service": true, "PATCH": true, "OPTIONS": false}
