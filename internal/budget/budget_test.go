@@ -31,6 +31,7 @@ func TestBudgetLimitsTheTotalAndEachClient(t *testing.T) {
 	acquire(bob, 6, ErrTotal)
 	acquire(unknown, 6, ErrTotal)
 
+	// What a client releases, it can take again.
 	budget.Release(alice, 5)
 	acquire(alice, 5, nil)
 
@@ -43,6 +44,7 @@ func TestBudgetLimitsTheTotalAndEachClient(t *testing.T) {
 		t.Errorf("%d in use, want 106", got)
 	}
 
+	// Clients that hold nothing are forgotten.
 	budget.Release(alice, 25)
 	budget.Release(bob, 11)
 	budget.Release(unknown, 70)

@@ -53,7 +53,7 @@ func TestShareOfAnUpstream(t *testing.T) {
 // the package comment, and in docs/concepts/circuit-breakers.md.
 func TestUpstreamsThatHangOneAfterTheOtherLeaveRoom(t *testing.T) {
 	t.Parallel()
-	budget := New("test", Limit{Total: 1843}, nil)
+	budget := New("test", Limit{Total: 1843}, nil) // the requests that a node with 512 MiB has room for
 
 	var left []int
 	for i := range 10 {
@@ -70,11 +70,11 @@ func TestUpstreamsThatHangOneAfterTheOtherLeaveRoom(t *testing.T) {
 // budget stays free.
 func TestNothingIsRefusedBelowSevenEighths(t *testing.T) {
 	t.Parallel()
-	for total := 8; total <= 100; total++ {
+	for total := 8; total <= 100; total++ { // 8 is the least with a whole eighth; 100 is arbitrary
 		sevenEighths := 7 * total / 8
 		for others := range sevenEighths {
 			budget := New("test", Limit{Total: total}, nil)
-			budget.Force(anyClient, others)
+			budget.Force(anyClient, others) // takes these units without any check
 
 			if err := budget.AcquireFor(anyClient, "shop", sevenEighths-others); err != nil {
 				t.Fatalf("of %d units, others hold %d: %v", total, others, err)
@@ -99,7 +99,7 @@ func TestLargeRequestDoesNotTakeTheLastEighth(t *testing.T) {
 // reached at 569 each. These are the numbers in the package comment.
 func TestUpstreamsThatHangTogetherGetEqualShares(t *testing.T) {
 	t.Parallel()
-	budget := New("test", Limit{Total: 1843}, nil)
+	budget := New("test", Limit{Total: 1843}, nil) // the requests that a node with 512 MiB has room for
 
 	// Three upstreams take turns at asking for a unit, and never release one.
 	held := make([]int, 3)
@@ -109,7 +109,8 @@ func TestUpstreamsThatHangTogetherGetEqualShares(t *testing.T) {
 		}
 	}
 
-	if want := []int{569, 569, 569}; !slices.Equal(held, want) { // which leaves 136
+	// That leaves 136. The threshold is 570 with 137 free, but only 562 with 136, so nobody gets another unit.
+	if want := []int{569, 569, 569}; !slices.Equal(held, want) {
 		t.Errorf("the upstreams hold %v, want %v", held, want)
 	}
 }
@@ -156,6 +157,7 @@ func TestCulpritOfARefusal(t *testing.T) {
 				// Each unit is replaced a hundred times, so that the estimate of their age settles at shopHolds.
 				units := fill(budget, "shop")
 				for range 100 * units {
+					// At this pace, all units are replaced once per shopHolds.
 					time.Sleep(test.shopHolds / time.Duration(units))
 					budget.ReleaseFor(anyClient, "shop", 1)
 					fill(budget, "shop")
@@ -220,6 +222,7 @@ func TestOverdrawnBudgetHasNoRoomForATransfer(t *testing.T) {
 
 	budget.SetLimit(Limit{Total: 8})
 
+	// Transfer makes that unit count for the shop, which only the bulkhead can refuse.
 	if err := budget.Transfer(NoUpstream, "shop", 1); err == nil {
 		t.Error("the upstream has got another unit")
 	}

@@ -12,6 +12,7 @@ import (
 func touch(t *testing.T, reloader *Reloader, files ...string) {
 	t.Helper()
 	for i, name := range files {
+		// Any time that differs from the last one will do. Files written in quick succession can have the same.
 		when := time.Now().Add(time.Duration(i+1) * time.Minute)
 		if err := os.Chtimes(name, when, when); err != nil {
 			t.Fatal(err)
@@ -49,6 +50,7 @@ func TestReloaderReloadsFiles(t *testing.T) {
 		t.Errorf("the same fault is reported again: %v", reports)
 	}
 
+	// The new key completes the pair.
 	if err := os.Rename(newKey, keyFile); err != nil {
 		t.Fatal(err)
 	}
