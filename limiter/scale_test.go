@@ -30,9 +30,10 @@ func TestCalmUsersNeedFewScripts(t *testing.T) {
 		byUser := measureScriptsPerRequest(t, nodeCount, func(user, _ int) int { return user % nodeCount })
 		t.Logf("| %d | %.3f | %.3f |", nodeCount, roundRobin, byUser) // a row of the benchmark's table
 
-		if byUser > .05 { // one call admits 25 requests: its own, and a lease of 24
+		if byUser > .05 { // one call admits 25 requests (its own and a lease of 24), so .04 and some slack
 			t.Errorf("%d nodes: %.3f scripts per request if balanced by user, want at most .05", nodeCount, byUser)
 		}
+		// Round robin splits the leases among the nodes. The .2 is a chosen budget for small clusters.
 		if nodeCount <= 3 && roundRobin > .2 { // more nodes get smaller leases, and have no bound
 			t.Errorf("%d nodes: %.3f scripts per request with round robin, want at most .2", nodeCount, roundRobin)
 		}
@@ -101,13 +102,14 @@ func TestClusterAdmitsLimitWhenUserMoves(t *testing.T) {
 				}
 				cluster.requests.Wait()
 
+				// The most that any interval admits beyond its refill, as a multiple of the burst.
 				bursts := cluster.largestBurstSince(cluster.start, float64(limit.Rate)) / float64(limit.Capacity)
 				ratio := float64(cluster.admittedSince(cluster.start)) / float64(cluster.admittedByExactBucket(ann))
 				t.Logf("worst period %.3f bursts; admitted %.3f of the exact bucket", bursts, ratio)
 				if bursts > 1.001 { // the stored times are rounded, so a token can come a moment too early
 					t.Errorf("%+v: some period has %.3f bursts beyond the rate, want at most 1", *limit, bursts)
 				}
-				if ratio < .95 {
+				if ratio < .95 { // chosen slack for tokens that are leased to a node that ann has left
 					t.Errorf("%+v: admitted %.3f of the exact bucket, want at least .95", *limit, ratio)
 				}
 			})

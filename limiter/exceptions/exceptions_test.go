@@ -30,6 +30,7 @@ func network(text string) Subject { return Subject{Network: netip.MustParsePrefi
 func TestExceptionsExpire(t *testing.T) {
 	t.Parallel()
 	list, clock := newTestList()
+	// A block of a network, a block of a user, and an override of a limit.
 	forAMinute := []Subject{network("10.0.0.0/8"), {User: "ann"}, {Limit: "calls", Key: "ann"}}
 	for _, subject := range forAMinute {
 		setException(list, subject, time.Minute)
@@ -83,7 +84,7 @@ func TestFindAddressAgreesWithALinearSearch(t *testing.T) {
 
 		// Block a network of 1 to 128 addresses around it.
 		prefix := testutil.Must(ip.Prefix(ip.BitLen() - random.IntN(8)))
-		if list.Find(Subject{Network: prefix}) == nil {
+		if list.Find(Subject{Network: prefix}) == nil { // blocking a network again only replaces its entry
 			blocked = append(blocked, prefix)
 		}
 		setException(list, Subject{Network: prefix}, time.Hour)

@@ -28,16 +28,17 @@ func TestRotatingKnownCredentialsGainOneLimit(t *testing.T) {
 					onPublicPage := login{password: strconv.Itoa(i), takes: time.Millisecond, outcome: Succeeded}
 					onProtectedPage := login{password: strconv.Itoa(i), takes: takes, outcome: outcome}
 
-					_, _ = logIn(t, node, attacker, onPublicPage)
+					_, _ = logIn(t, node, attacker, onPublicPage) // makes the password known
 					attempts.Go(func() {
 						if decision, _ := logIn(t, node, attacker, onProtectedPage); decision.Allowed {
 							tried.Add(1)
 						}
 					})
-					synctest.Wait()
+					synctest.Wait() // the attempt has begun, but the attacker does not wait for its end
 				}
 				attempts.Wait()
 
+				// Anybody gets the 10 attempts of the limit. The 10 passwords that can be known add at most 10.
 				if got := tried.Load(); got < 10 || got > 20 {
 					t.Errorf("%d passwords were tried on the protected page, want 10 to 20", got)
 				}
@@ -74,6 +75,7 @@ func TestOverlappingAttemptsCountOnce(t *testing.T) {
 	f("known password fails", login{password: "known", takes: time.Second, outcome: Failed}, 1)
 	f("known password disconnects", login{password: "known", takes: time.Second, outcome: Abandoned}, 0)
 	f("other password fails", login{password: "other", takes: time.Second, outcome: Failed}, 1)
+	// An unknown password counts even after 30 s, which is too long for a password check.
 	f("other password disconnects", login{password: "other", takes: 30 * time.Second, outcome: Abandoned}, 1)
 	f("each form counts, up to the limit", login{takes: time.Second, outcome: Failed}, 10)
 }
@@ -91,6 +93,7 @@ func TestUserWhoKeepsLeavingPagesIsNotCharged(t *testing.T) {
 				node := newNodeWithoutRedis(10) // its share is a single failure
 				ann := tenPerHour("ann")
 
+				// So one charged image would lock ann out, and her next page would be rejected.
 				for i := range 50 {
 					if got, _ := logIn(t, node, ann, page); !got.Allowed {
 						t.Fatalf("page %d: got %+v, want an admission", i, got)
@@ -114,7 +117,7 @@ func TestAbandonedCredentialsCountWhenTheyAreEvicted(t *testing.T) {
 				ann := tenPerHour("ann")
 				_, _ = logIn(t, node, ann, login{password: "first", outcome: Succeeded})
 				abandoned := login{password: "first", takes: disconnectsAfter, outcome: Abandoned}
-				logInAtOnce(t, node, ann, repeated(30, abandoned))
+				logInAtOnce(t, node, ann, repeated(30, abandoned)) // they overlap, so they count as one
 
 				for _, other := range withDifferentPasswords(20, login{outcome: Succeeded}) { // 10 can be known
 					_, _ = logIn(t, node, ann, other)

@@ -36,6 +36,7 @@ func TestNodesDivideTheFailures(t *testing.T) {
 						t.Errorf("%d passwords were tried, want %d", tried, test.wantTried)
 					}
 
+					// The share is used up, so even the right password is rejected.
 					got, _ := logIn(t, node, ann, login{password: "right", outcome: Succeeded})
 					if got.Allowed || got.RetryAfter < block {
 						t.Errorf("got %+v, want a lockout of at least %s", got, block)
@@ -117,7 +118,7 @@ func TestKnownCredentialsSkipTheQueueUntilTheyFail(t *testing.T) {
 		ann := tenPerHour("ann")
 		form := login{outcome: Succeeded}
 		_, _ = logIn(t, node, ann, login{password: "known", outcome: Succeeded})
-		_, _ = logIn(t, node, ann, form)
+		_, _ = logIn(t, node, ann, form) // succeeds too, but must not become known
 
 		// Ten slow uploads hold all permits for a minute.
 		var uploads sync.WaitGroup
@@ -132,7 +133,7 @@ func TestKnownCredentialsSkipTheQueueUntilTheyFail(t *testing.T) {
 			}
 		}
 
-		// The known password passes once more, but it has been changed meanwhile.
+		// The known password passes once more, but it has been changed meanwhile. After that failure, it must queue.
 		outdated := login{password: "known", outcome: Failed}
 		if got, err := logIn(t, node, ann, outdated); !got.Allowed {
 			t.Errorf("known credentials got %+v and %v, want an admission", got, err)
@@ -176,7 +177,7 @@ func TestOpenAndClosedLimitsIgnoreFailuresWithoutRedis(t *testing.T) {
 			ann := tenPerHour("ann")
 			ann.Limit.OnRedisDown = test.onRedisDown
 
-			for range 20 {
+			for range 20 { // twice the limit: failures never change the decision
 				got, _ := logIn(t, node, ann, login{password: "wrong", outcome: Failed})
 				if got.Allowed != test.wantAllowed || got.Source != test.wantSource {
 					t.Fatalf("got %+v, want allowed %t by %s", got, test.wantAllowed, test.wantSource)
@@ -222,7 +223,7 @@ func TestFloodOfKeysIsBoundedAndEndsNoLockout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := newNodeWithoutRedis(1)
 		lockedOut := tenPerHour(strings.Repeat("long", 1000)) // keys of more than 128 bytes are hashed
-		node.Charge(lockedOut, 10)
+		node.Charge(lockedOut, 10)                            // the whole limit
 
 		for i := range 2 * maxCallers {
 			node.Charge(Bucket{Key: strconv.Itoa(i), Limit: lockedOut.Limit}, 1)
@@ -235,7 +236,7 @@ func TestFloodOfKeysIsBoundedAndEndsNoLockout(t *testing.T) {
 			t.Errorf("the node stores %d callers, want at most %d", got, maxCallers)
 		}
 		for name := range node.callers {
-			if len(name) > 100 {
+			if len(name) > 100 { // any bound between a hash and the 4000 bytes of the key
 				t.Errorf("the node keeps a name of %d bytes, want that long keys are hashed", len(name))
 			}
 		}

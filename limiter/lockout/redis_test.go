@@ -57,6 +57,7 @@ func TestTypoDuringAFailedCallCountsOnce(t *testing.T) {
 					t.Fatalf("got %+v, want a decision by Redis", got)
 				}
 
+				// Only the call that counts the failure meets the fault.
 				endFault := beginFault(redis)
 				attempt.End(Failed)
 				endFault()
@@ -108,6 +109,7 @@ func TestLoginsOpenTheBreakerOfAHangingRedis(t *testing.T) {
 			t.Errorf("the metrics have %d calls and %d checks, want one each", calls, checks)
 		}
 
+		// Redis hangs. Each login times out and is decided locally, until there are enough failures for the breaker.
 		releaseReplies := redis.HoldReplies()
 		defer releaseReplies()
 		for range redisclient.FailuresToOpen {
@@ -139,13 +141,13 @@ func TestOutdatedReplyDoesNotEndALockout(t *testing.T) {
 		releaseReply := redis.HoldReplies()
 		defer releaseReply()
 		slowRequest, _ := node.Begin(ann, Request{})
-		defer slowRequest.End(Unjudged)
+		defer slowRequest.End(Unjudged) // neither a success nor a failure
 		decision := make(chan limiter.Decision, 1)
 		go func() { decision <- slowRequest.Check() }()
 		synctest.Wait()
 
 		// The tenth failure overtakes it, and starts the lockout.
-		redis.Replies(nil)
+		redis.Replies(nil) // later replies pass, and the held one stays held
 		_, _ = logIn(t, node.Lockout, ann, wrong)
 
 		releaseReply()

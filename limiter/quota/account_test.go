@@ -61,7 +61,7 @@ func TestMeasuredCostIsChargedInFull(t *testing.T) {
 		// operator's reset, one cheap request is enough to lower the reservation by a quarter of the quota.
 		testutil.Must(node.Refund(ann, limiter.MaxQuota))
 		reserve(t, node, ann).commitCost(1)
-		if got := reserve(t, node, ann).reservations[0].Cost(); got > 80_000 {
+		if got := reserve(t, node, ann).reservations[0].Cost(); got > 80_000 { // 75,001 and some slack
 			t.Errorf("the next request reserves %d tokens, want about three quarters of the quota", got)
 		}
 	})
@@ -155,6 +155,7 @@ func TestReservationIsSettledOnce(t *testing.T) {
 		served.reservations[0].Commit()
 		served.refund()
 
+		// Five more requests are refunded, the newest first. The second refund and the cost must be ignored.
 		var unserved []*openRequest
 		for range 5 {
 			unserved = append(unserved, reserve(t, node, ann))
@@ -184,7 +185,7 @@ func TestRefundOfQuotaIsSentAtOnce(t *testing.T) {
 		ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 1})}
 
 		reserve(t, node, ann).refund()
-		synctest.Wait()
+		synctest.Wait() // no time passes
 
 		if got := sendRequests(t, otherNode, 2, ann); got != 1 {
 			t.Errorf("the other node admits %d, want 1", got)
@@ -265,7 +266,7 @@ func TestFinalPeriodNeverChanges(t *testing.T) {
 					redis := fakeredis.New(t)
 					stepToEndOfPeriod(redis, limit, 5*time.Second)
 					node := startNode(t, redis)
-					node.TrackLosses()
+					node.TrackLosses() // asks Redis every second, which also tells the node the time
 					reserve(t, node, ann).commitCost(50_000)
 					stream := reserve(t, node, ann)
 
@@ -281,10 +282,12 @@ func TestFinalPeriodNeverChanges(t *testing.T) {
 					if got != test.want {
 						t.Errorf("billed %+v, want %+v", got, test.want)
 					}
+					// A late cost is all that the current period has, so it must bring the plan along.
 					plan := testutil.Must(startNode(t, redis).LastTerms(ann)).Plan
 					if test.want.current > 0 && plan != "pro" {
 						t.Errorf("the current period has the plan %q, want pro", plan)
 					}
+					// No reservation stays behind in memory, not even that of a stream that is still open.
 					if len(node.estimates) > 0 {
 						t.Errorf("the node still has the estimates %v", node.estimates)
 					}

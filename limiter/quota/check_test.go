@@ -54,7 +54,7 @@ func TestWhichQuotasAskRedisForEachRequest(t *testing.T) {
 				for i := range requests {
 					sendRequest(t, nodes[i%3], ann)
 				}
-				wait(2 * time.Second)
+				wait(2 * time.Second) // the nodes have synced
 
 				if got := redis.Scripts() - scriptsBefore; got != wantScripts {
 					t.Errorf("Redis ran %d scripts, want %d", got, wantScripts)
@@ -91,7 +91,7 @@ func TestBillIsNeverAheadAndAtMostASecondBehind(t *testing.T) {
 		for step := range 5 * stepsPerSecond {
 			served += sendRequests(t, nodes[step%3], requestsPerStep, ann)
 
-			least := served - stepsPerSecond*requestsPerStep
+			least := served - stepsPerSecond*requestsPerStep // all but the requests of the last second
 			if bill := billed(t, redis, ann.Limit, CurrentPeriod); bill < least || bill > served {
 				t.Fatalf("billed %d, want %d to %d", bill, least, served)
 			}
@@ -120,6 +120,7 @@ func TestQuotaOfACallerWhoSwitchesNodes(t *testing.T) {
 				redis := fakeredis.New(t)
 				nodes := startCluster(t, redis, 3)
 				ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: test.quota})}
+				// One request on each node fetches the reply.
 				admitted := 0
 				for _, node := range nodes {
 					admitted += sendRequests(t, node, 1, ann)
@@ -244,7 +245,7 @@ func TestShadowQuotaReportsEachRequestBeyondItsNumber(t *testing.T) {
 		for request := 1; request <= 400; request++ {
 			got := sendRequest(t, node, ann)
 
-			isReported := len(got.Shadows) > 0
+			isReported := len(got.Shadows) > 0 // the shadow limits that would have rejected it
 			if wantReported := request > 300; !got.Allowed || isReported != wantReported {
 				t.Fatalf("request %d: got %+v, want an admission, reported: %t", request, got, wantReported)
 			}
@@ -274,6 +275,7 @@ func TestFurtherCallersAskRedisWhileTheNextSyncIsFull(t *testing.T) {
 		expectSource(ann, limiter.SourceWriteBehind)
 		expectSource(bob, limiter.SourceRedis)
 
+		// The sync makes room again.
 		node.syncer.Sync(t.Context())
 		expectSource(bob, limiter.SourceWriteBehind)
 	})
@@ -295,7 +297,7 @@ func TestDenyCacheCountsOvertakenCallsOnce(t *testing.T) {
 		go func() { overtaken <- sendRequests(t, node, 1, ann) }()
 		synctest.Wait()
 
-		// Three more requests overtake it.
+		// Three more requests overtake it. Two of them fit, unless the held one is counted twice.
 		redis.Replies(nil)
 		admitted += sendRequests(t, node, 3, ann)
 		releaseReply()
@@ -318,6 +320,7 @@ func TestUsedUpQuotaCostsOneCallPerSecond(t *testing.T) {
 		sendRequests(t, node, ann.Limit.Capacity, ann)
 		scriptsBefore := redis.Scripts()
 
+		// Rejected requests for 5.5 s. The cached reply expires after 1, 2, 3, 4 and 5 s.
 		for range 550 {
 			sendRequest(t, node, ann)
 			wait(10 * time.Millisecond)

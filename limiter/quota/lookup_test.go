@@ -36,9 +36,10 @@ func TestReadNeverGoesBackOnAnotherNode(t *testing.T) {
 
 			expectRead(t, node, ann, 5*round)
 			expectRead(t, nextNode, ann, 5*round)
-			wait(100 * time.Millisecond)
+			wait(100 * time.Millisecond) // the rounds span 3 s, so regular syncs fall between them
 		}
 
+		// Usage that a read has reported is not reported again by a sync.
 		if got := billed(t, redis, ann.Limit, CurrentPeriod); got != 5*30 {
 			t.Errorf("billed %d, want 150", got)
 		}
@@ -103,7 +104,7 @@ func TestReadFailsPromptlyWhileRedisIsFrozen(t *testing.T) {
 
 		releaseReplies := redis.HoldReplies()
 		defer releaseReplies()
-		for range 20 {
+		for range 20 { // later reads must not queue up behind earlier ones; the number is arbitrary
 			start := time.Now()
 			_, err := node.Read([]limiter.Bucket{ann})
 			if took := time.Since(start); !errors.Is(err, limiter.ErrUsageUnknown) || took > 2*node.redis.Timeout {
@@ -132,7 +133,7 @@ func TestLookupCountsUnreportedUsageOnce(t *testing.T) {
 		node.sendNow(lookup)
 		got := node.stateOf(lookup.items[0].counter, ann.Limit, node.view())
 
-		if got.Used != 15 {
+		if got.Used != 15 { // the 10 that the lookup has reported, and the 5 that are still unreported
 			t.Errorf("got %d used, want 15", got.Used)
 		}
 	})

@@ -90,6 +90,8 @@ func TestQuotaOnDayWithoutMidnight(t *testing.T) {
 	f("America/Havana", "2026-03-07 23:30")
 }
 
+// The scope decides how long the previous period can be found: for users and claims during the whole next period, and
+// for addresses for a day, plus an hour for daylight saving time. All cases are within that time.
 func TestPeriodIsFoundByItsNameOrAsCurrentOrPrevious(t *testing.T) {
 	t.Parallel()
 	const day = 24 * time.Hour
@@ -257,7 +259,7 @@ func TestOnlyTheCurrentAndThePreviousPeriodAreFound(t *testing.T) {
 		{
 			name:    "callers without an identity are kept for only a day",
 			scope:   limiter.ScopeHeader,
-			now:     "2027-01-03 00:00",
+			now:     "2027-01-03 00:00", // two days after the end of December
 			asked:   "previous",
 			wantErr: "2026-12 has expired",
 		},
@@ -318,9 +320,9 @@ func TestUsageIsReportedToThePeriodOfItsRequests(t *testing.T) {
 		node := startNode(t, redis)
 
 		sendRequests(t, node, 30, ann)
-		wait(200 * time.Millisecond)
+		wait(200 * time.Millisecond) // the month ends
 		sendRequests(t, node, 50, ann)
-		wait(2 * time.Second)
+		wait(2 * time.Second) // the node has synced
 
 		previous := billed(t, redis, ann.Limit, PreviousPeriod)
 		current := billed(t, redis, ann.Limit, CurrentPeriod)
@@ -369,6 +371,7 @@ func TestTruncatedReplyKeepsTheWindow(t *testing.T) {
 		})
 		sendRequest(t, node, limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 100})})
 
+		// The second is slack. The fault would be one of 57 years.
 		if got := node.redisTime(node.now()); got.Sub(redis.Now()).Abs() > time.Second {
 			t.Errorf("the node takes it to be %s, want %s", got, redis.Now())
 		}

@@ -63,7 +63,7 @@ func TestQuotaRefundsSurviveReorderedCalls(t *testing.T) {
 				node := nodes[client%test.nodes]
 				running.Go(func() {
 					for range test.servedEach {
-						reserve(t, node, ann)
+						reserve(t, node, ann) // is never refunded, so it stays charged
 						pause()
 					}
 					for range refundedEach {
@@ -160,6 +160,7 @@ func TestLateReplyLeavesNoLocalDebt(t *testing.T) {
 		node := startCluster(t, redis, 3)[0]
 		ann := strictQuota() // of 100
 
+		// From the second round on, a request passes only if the late reply has freed the share.
 		for i := range 3 {
 			releaseReply := redis.HoldReplies()
 			if got := sendRequest(t, node, ann); !got.Allowed { // times out, and is decided locally
@@ -229,7 +230,7 @@ func TestQuotaStaysExactWhileRepliesAreLost(t *testing.T) {
 
 		// After the first wave, the node decides locally until Redis confirms the rollbacks. Three syncs fail to do so.
 		sendWave(maxLostCalls + 10) // more than the 1024 at which it stops making calls
-		sendWave(5)
+		sendWave(5)                 // these make no calls
 		for range 3 {
 			loseReply(startSync(node))
 		}
@@ -241,6 +242,7 @@ func TestQuotaStaysExactWhileRepliesAreLost(t *testing.T) {
 		}
 		requests++
 
+		// All requests were admitted, and each is charged once, whether or not Redis has run its first call.
 		if got := usedInRedis(t, redis, ann); got != requests {
 			t.Errorf("%d tokens are used, want %d", got, requests)
 		}
@@ -268,14 +270,14 @@ func TestLostReportIsChargedOnce(t *testing.T) {
 		}
 		requests := 0
 		for _, round := range rounds {
-			requests += sendRequests(t, node, 200, ann)
+			requests += sendRequests(t, node, 200, ann) // by write-behind
 
 			// Write-behind goes on until a 64th of what is left is unreported, about 1500 requests. The next request
 			// needs a call, which carries the report, and fails.
 			round.setFault(fakeredis.Lose)
 			for failed := 0; failed < round.failedCalls; {
 				requests++
-				if sendRequest(t, node, ann).Source == limiter.SourceLocal {
+				if sendRequest(t, node, ann).Source == limiter.SourceLocal { // its call has failed
 					failed++
 					wait(200 * time.Millisecond) // the request gives up after 50 ms, and its call after 100 ms
 				}
@@ -403,6 +405,7 @@ func TestOnlyWhatAFailedServerMissedIsUnreported(t *testing.T) {
 					limiter.Bucket{Key: "ann", Limit: limit},
 					limiter.Bucket{Key: "bob", Limit: limit})
 
+				// The replies are made up: ann's server grants her token, and bob's fails.
 				granted := reply{sent: node.now(), fits: true, isGranted: true, taken: 1}
 				failed := reply{err: test.err}
 				node.complete(check, []reply{granted, failed})
@@ -435,9 +438,9 @@ func TestRejectionByOneServerRefundsTheOthers(t *testing.T) {
 		// Redis really charges the large quota. The rejection by the other server is made up.
 		runInRedis(t, node, &call{items: check.items[:1]})
 		granted := reply{sent: node.now(), fits: true, isGranted: true, taken: 1}
-		rejected := reply{sent: node.now(), taken: 1}
+		rejected := reply{sent: node.now(), taken: 1} // its only token was taken before
 		node.complete(check, []reply{granted, rejected})
-		node.syncer.Sync(t.Context())
+		node.syncer.Sync(t.Context()) // sends the refund
 
 		if check.allowed {
 			t.Error("the request is admitted")

@@ -32,7 +32,7 @@ func TestEvictedQuotaLosesNoTokens(t *testing.T) {
 			}
 			wait(time.Second) // after a sync, their counters can be evicted
 		}
-		wait(time.Minute)
+		wait(time.Minute) // ample time for the last sync
 
 		if got := usedInRedis(t, redis, ann); got != admitted {
 			t.Errorf("%d tokens are used, want %d", got, admitted)
@@ -49,8 +49,8 @@ func TestRemovedQuotaLosesNoTokens(t *testing.T) {
 		ann := limiter.Bucket{Key: "ann", Limit: daily(limiter.Limit{Capacity: 100_000})}
 		admitted := sendRequests(t, node, 800, ann) // nearly all by write-behind
 
-		node.Retain(nil) // keeps no quota
-		wait(time.Minute)
+		node.Retain(nil)  // keeps no quota
+		wait(time.Minute) // ample time to report the rest
 
 		if got := usedInRedis(t, redis, ann); got != admitted {
 			t.Errorf("%d tokens are used, want %d", got, admitted)
@@ -74,10 +74,12 @@ func TestReportWithALostReplyIsBilledOnceInAFullStore(t *testing.T) {
 		report := startSync(node)
 		runInRedis(t, node, report)
 
+		// While the reply is outstanding, bob needs the room of ann's counter, and ann returns.
 		wait(time.Millisecond)
 		served += sendRequests(t, node, 10, bob)
 		served += sendRequests(t, node, 10, ann)
 
+		// The call times out, and the next sync rolls it back and reports the usage again.
 		failCall(node, report, os.ErrDeadlineExceeded)
 		node.syncer.Sync(t.Context())
 
@@ -101,6 +103,7 @@ func TestEvictedCounterIsNoLongerFailing(t *testing.T) {
 			t.Fatal("the failed call has left no failing period")
 		}
 
+		// Evict the counter by hand, as a full store would.
 		node.mu.Lock()
 		node.noteEvictionLocked(counter)
 		node.mu.Unlock()
@@ -170,7 +173,7 @@ func TestRealCostsSurviveTheEvictionOfTheirBucket(t *testing.T) {
 	})
 }
 
-// Retain lets checks run during its pass over all counters. It misses none, although these add and evict some.
+// Retain must drop all old counters, even if concurrent checks add and evict some during its pass over them.
 func TestChecksRunDuringAPassOverAllBuckets(t *testing.T) {
 	t.Parallel()
 	node := newNodeWithoutRedis()
@@ -228,7 +231,7 @@ func TestStoreIsBoundedInAnOutage(t *testing.T) {
 		limit := monthly(limiter.Limit{Capacity: 1000})
 
 		beginOutage(node)
-		for i := range maxCountersInOutage + 1000 {
+		for i := range maxCountersInOutage + 1000 { // any number beyond the bound
 			sendRequest(t, node, limiter.Bucket{Key: strconv.Itoa(i), Limit: limit})
 		}
 
@@ -280,7 +283,7 @@ func TestCountersOfOldPeriodsAreEvictedFirst(t *testing.T) {
 
 		for day := range 30 {
 			admitted := 0
-			for range 2 {
+			for range 2 { // the second request passes only if the counter of today was evicted
 				for caller := range callers {
 					admitted += sendRequests(t, node, 1, limiter.Bucket{Key: strconv.Itoa(caller), Limit: limit})
 				}

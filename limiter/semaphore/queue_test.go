@@ -29,6 +29,7 @@ func TestQueueUsesAllPermitsInOrderOfArrival(t *testing.T) {
 
 				service.expectStarted(100)
 				service.expectMostAtOnce(4)
+				// 25 rounds of 4 requests. The first four arrive 1 ms apart, and the rest of the 10 ms is slack.
 				if want := 100 / 4 * 100 * time.Millisecond; took < want || took > want+10*time.Millisecond {
 					t.Errorf("the requests took %s, want %s or up to 10 ms more", took, want)
 				}
@@ -59,7 +60,7 @@ func TestQueueMovesWithoutMessages(t *testing.T) {
 		if service.mostAtOnce > 4 {
 			t.Errorf("%d requests were in progress at once, want at most 4", service.mostAtOnce)
 		}
-		if took > 12*time.Second { // ten rounds of 4 requests, each of which lasts for up to 1.1 s
+		if took > 12*time.Second { // ten rounds of 4 requests, each of up to 1.1 s, and 1 s of slack
 			t.Errorf("the requests took %s, want at most 12s", took)
 		}
 	})
@@ -92,7 +93,7 @@ func TestCanceledAndTimedOutRequestsLeaveTheQueue(t *testing.T) {
 		if want := []int{0, 31}; !slices.Equal(service.started, want) {
 			t.Errorf("the requests %v have started, want %v", service.started, want)
 		}
-		if took := time.Since(start); took > 12100*time.Millisecond {
+		if took := time.Since(start); took > 12100*time.Millisecond { // 100 ms are slack
 			t.Errorf("they took %s, want 2 s + 10 s", took)
 		}
 		if err := service.rejected[len(service.rejected)-1]; !errors.Is(err, limiter.ErrTooLong) {
@@ -126,9 +127,10 @@ func TestQueuedRequestsOfKilledNodeExpire(t *testing.T) {
 		}
 
 		// In the end, nothing of the queue stays in Redis.
-		wait(permitTTL) // 15 s, which is also the TTL of the keys
-		redis.SetTime(redis.Now())
+		wait(permitTTL)              // 15 s, which is also the TTL of the keys
+		redis.SetTime(redis.Now())   // without a call, the fake does not update its clock
 		redis.FastForward(permitTTL) // expires keys
+		// The keys of the health probes do not belong to the queue.
 		isProbe := func(key string) bool { return strings.HasPrefix(key, "rate:test:probes") }
 		if keys := slices.DeleteFunc(redis.Keys(), isProbe); len(keys) > 0 {
 			t.Errorf("Redis still has %v", keys)
@@ -148,12 +150,13 @@ func TestPermitsOfKilledNodeDoNotStopTheQueue(t *testing.T) {
 		acquire(t.Context(), killed, service.bucket)
 
 		start := time.Now()
-		service.send(0, 20*time.Second) // outlasts that many times
+		service.send(0, 20*time.Second) // needs many renewals, or request 1 would start beside it
 		service.send(1, 20*time.Second)
 		service.requests.Wait()
 
 		service.expectStarted(2)
 		service.expectMostAtOnce(1)
+		// The lost permit expires after 3 s, and the next renewal comes within 1 s. Another second is slack.
 		if took := time.Since(start); took > 45*time.Second {
 			t.Errorf("the requests took %s, want twice 20 s, and at most 5 s until the lost permit is free", took)
 		}
@@ -237,8 +240,8 @@ func TestPermitsAreRenewedBeforeAnOutageEnds(t *testing.T) {
 	})
 }
 
-// Queued requests are served during and after an outage, even if Redis has lost its data. Redis is down from 1 s to 3
-// s.
+// Queued requests are served during and after an outage, even if Redis has lost its data. Redis is down
+// from 1 s to 3 s.
 func TestQueueMovesDuringOutage(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
@@ -249,7 +252,7 @@ func TestQueueMovesDuringOutage(t *testing.T) {
 		took := service.serveRequestsOf100ms(240)
 
 		service.expectStarted(240)
-		if took > 12*time.Second { // without a fault, 240 / 3 × 100 ms = 8 s
+		if took > 12*time.Second { // without a fault, 240 / 3 × 100 ms = 8 s; the rest is slack for the outage
 			t.Errorf("the requests took %s, want at most 12s", took)
 		}
 		if service.mostAtOnce > 5 { // one node can have all 3 permits when the two others begin to use their share of 1
@@ -276,7 +279,7 @@ func TestQueueKnowsWhatHasStarted(t *testing.T) {
 		service.expectStarted(2)
 
 		redis.Requests(nil)
-		wait(2 * time.Second)
+		wait(2 * time.Second) // the node has returned to Redis, and request 1 still runs
 		if got := node.limiter.Mode(); got != limiter.ModeRedis {
 			t.Errorf("after the outage, the mode is %s, want redis", got)
 		}
@@ -300,7 +303,7 @@ func TestQueueLeavesItsShareToANodeWithoutRedis(t *testing.T) {
 			Size:                func() int { return 3 },
 			MembersWithoutRedis: func() int { return 1 },
 		})
-		wait(2 * time.Second) // the node is idle at first
+		wait(2 * time.Second) // an arbitrary pause; the node knows the cluster from its start
 		service := newService(t, limiter.Limit{Capacity: 6, Wait: time.Minute}, node)
 
 		service.serveRequestsOf100ms(40)
@@ -324,13 +327,13 @@ func TestReloadAppliesToQueuedRequests(t *testing.T) {
 			name:       "fewer permits",
 			newLimit:   limiter.Limit{Capacity: 1, Wait: time.Minute},
 			wantAtOnce: 1,
-			wantWithin: 7 * time.Second,
+			wantWithin: 7 * time.Second, // 6 s one at a time, and slack
 		},
 		{
 			name:       "no more queue",
 			newLimit:   limiter.Limit{Capacity: 4},
 			wantAtOnce: 4,
-			wantWithin: 2 * time.Second,
+			wantWithin: 2 * time.Second, // 1.5 s four at a time, and slack
 		},
 	}
 	for _, test := range tests {

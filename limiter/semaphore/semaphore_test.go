@@ -50,7 +50,8 @@ func TestConcurrencyHoldsForCluster(t *testing.T) {
 		if got := mostAtOnce.Load(); got != 4 {
 			t.Errorf("up to %d requests were in progress at once, want 4", got)
 		}
-		if got := served.Load(); got < 300 { // 4 permits that are never idle serve 400 requests of 10 ms in a second
+		// 4 permits that are never idle serve 400 requests of 10 ms in a second. A quarter is slack for the pauses.
+		if got := served.Load(); got < 300 {
 			t.Errorf("served %d requests, want at least 300", got)
 		}
 	})
@@ -88,6 +89,7 @@ func TestPermitsOfKilledNodeExpire(t *testing.T) {
 		acquire(t.Context(), killed, ann)
 		longRequest := acquire(t.Context(), node, ann)
 		third := acquire(t.Context(), node, ann)
+		// Nobody can predict when a request ends, so a rejection always names the DefaultRetry of 1 s.
 		if third.Allowed || third.RetryAfter != time.Second || third.Limit != ann.Limit {
 			t.Errorf("the third request got %+v, want a rejection for a second", third)
 		}
@@ -236,6 +238,7 @@ func TestClosedLimitGrantsNothingWithoutRedis(t *testing.T) {
 		wait(15 * time.Second)
 		service.expectStarted(3)
 
+		// After the outage, the six get their turn.
 		redis.Requests(nil)
 		service.requests.Wait()
 		service.expectStarted(3 + 6)
@@ -258,6 +261,7 @@ func TestRefusedSubscriptionIsRetried(t *testing.T) {
 		redis.Requests(nil)
 		wait(2 * time.Second) // a node subscribes again after a second
 
+		// With one permit, they run one after another. The 10 ms are slack.
 		if took := service.serveRequestsOf100ms(10); took > 1010*time.Millisecond {
 			t.Errorf("10 requests of 100 ms took %s, want a second", took)
 		}
@@ -413,6 +417,7 @@ func TestPermitReleasedWhileAnOutageEndsIsFreeSoon(t *testing.T) {
 		// A recovery makes several calls, each of which takes 10 ms. Each round releases the permit during a later one.
 		for delay := 5 * time.Millisecond; delay < 150*time.Millisecond; delay += 10 * time.Millisecond {
 			request := acquire(t.Context(), node, ann)
+			// Open the breaker, and wait until the node tries Redis again.
 			for range redisclient.FailuresToOpen {
 				node.health.Report(io.EOF)
 			}

@@ -64,7 +64,7 @@ func TestWarningLastsAsLongAsItsPeriod(t *testing.T) {
 				if got := warningsFor(later, time.February); len(got) > 0 {
 					t.Errorf("February has the warnings %q, want none", got)
 				}
-				if data, _ := later.MarshalBinary(); len(data) > 1000 {
+				if data, _ := later.MarshalBinary(); len(data) > 1000 { // an arbitrary bound, far below 20,000 entries
 					t.Errorf("the record has %d bytes, want at most 1000", len(data))
 				}
 			})
@@ -100,7 +100,7 @@ func TestLateAnnouncementDoesNotWarn(t *testing.T) {
 	sender := newTracker(nil, "sender")
 	sender.SetBroadcast(func(message []byte) { messages = append(messages, message) })
 	sender.SetUnsent([]string{"2027-01"}, time.Unix(2000, 0))
-	sender.SetUnsent(nil, time.Unix(1000, 0))
+	sender.SetUnsent(nil, time.Unix(1000, 0)) // all is sent, at an earlier time
 	hasUnsent, hasSentAll := messages[0], messages[1]
 
 	receiver := newTracker(nil, "receiver")
@@ -132,6 +132,7 @@ func TestStoredFormat(t *testing.T) {
 		if got := warningsFor(tracker, time.January); len(got) != 3 {
 			t.Errorf("got %q, want a warning each for the loss, the eviction and the unsent usage", got)
 		}
+		// The first node has also written the keys by which later ones notice a loss. The time is that of its start.
 		redis.CheckGet(t, "rate:test:losses:generation", "1")
 		redis.CheckGet(t, "rate:test:losses:counting-since:31", "2027-01-15T08:00:00Z") // the last of 32 markers
 	})
