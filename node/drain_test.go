@@ -17,7 +17,7 @@ import (
 func TestLogWaitsForAbortedRequests(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const abortedAfter = 3 * time.Second // the last quarter of drain_timeout_ms is for the teardown
+		const abortedAfter = 3 * time.Second // of the 4 s of drain_timeout_ms, the last quarter is for the teardown
 		var log testutil.Buffer
 		node, err := New(Options{
 			Text: []byte(`
@@ -36,6 +36,7 @@ routes: [{path: /slow, respond: {}, middleware: [slow]}]`),
 			t.Fatal(err)
 		}
 
+		// The request bypasses the network. The port 0 and the header limit of 4096 bytes do not matter.
 		request := server.Simulated{Header: "GET /slow HTTP/1.1\r\nHost: a\r\n\r\n", Peer: netip.IPv6Loopback()}
 		go node.pipeline.Handle(request.Read(0, 4096, node.pipeline.Snapshot().Proxies))
 

@@ -36,7 +36,7 @@ routes:
 `, "drain_timeout_ms: 1000"), log)
 	gateway.BreakRoute(1) // /panic
 
-	// Failed upstreams, an opening breaker and panics all write to the log.
+	// Failed upstreams, an opening breaker and panics all write to the log. The number of rounds is arbitrary.
 	for range 20 {
 		if got := harness.Request(t, "GET", "http://"+gateway.Addr()+"/dead", "").Status; got != 502 && got != 503 {
 			t.Errorf("/dead: got status %d, want 502, or 503 from the breaker", got)
@@ -72,7 +72,7 @@ func TestStopAbortsRequestsAfterTheDrainTimeout(t *testing.T) {
 	if err := stop(); err != nil && strings.Contains(err.Error(), "cannot stop requests") {
 		t.Error(err)
 	}
-	release()
+	release() // the handler could respond now
 
 	if got, _ := io.ReadAll(conn); len(got) > 0 {
 		t.Errorf("the node responded after it had stopped: %s", got)

@@ -75,7 +75,7 @@ func TestWarningOfMountedFiles(t *testing.T) {
 			host := t.TempDir()
 			container := t.TempDir()
 			for _, name := range writeConfigWithFiles(t, host) {
-				must(t, os.WriteFile(filepath.Join(container, name), nil, 0o600))
+				must(t, os.WriteFile(filepath.Join(container, name), nil, 0o600)) // a mount needs a file to cover
 				testutil.BindMount(t, filepath.Join(host, name), filepath.Join(container, name))
 			}
 

@@ -83,31 +83,33 @@ routes:
 			t.Errorf("%s of the admin port has status %d", page, resp.Status)
 		}
 	}
+	// A wrong token in a header, and a failed and a successful login.
 	send(node.Admin, "GET", "/config", nil, "Authorization", "Bearer "+planted+"-wrong")
 	send(node.Admin, "POST", "/login", url.Values{"token": {planted + "-wrong"}}, "Origin", "http://"+node.Admin)
 	send(node.Admin, "POST", "/login", url.Values{"token": {adminToken}}, "Origin", "http://"+node.Admin)
 
-	// An invalid API key causes a warning in the log.
+	// An API key in place of its hash is invalid. It causes only a warning in the log, which must not quote it.
 	node.Replace(strings.Replace(text, nodetest.KeyHash(planted+"-api-key"), planted+"-api-key", 1))
 	if err := node.Gateway.Reload(); err != nil {
 		t.Errorf("one invalid API key prevents a reload: %v", err)
 	}
+	// The error of loading the file directly is searched too, here and below.
 	_, err = config.Load(node.File, noVariables)
 	fmt.Fprintln(&output, err)
 
 	// Each file has an error in or next to a secret.
 	const upstream = `upstream: "http://127.0.0.1:1"`
 	for _, mistake := range []struct{ right, wrong string }{
-		{`secret: "` + secret, `secret: "${` + planted},
-		{"-redis}", "-redis, db: x}"},
-		{adminToken, planted}, // too short for a token
-		{"http://127.0.0.1:1/keys", "http://user:" + planted + "@127.0.0.1:1/keys"},
+		{`secret: "` + secret, `secret: "${` + planted}, // an unclosed variable
+		{"-redis}", "-redis, db: x}"},                   // no number, next to the password
+		{adminToken, planted},                           // too short for a token
+		{"http://127.0.0.1:1/keys", "http://user:" + planted + "@127.0.0.1:1/keys"}, // a password in a URL
 		{upstream, `upstream: "http://user:` + planted + `@127.0.0.1:1"`},
 		{planted + "-gossip-key", planted}, // too short for a key
 		{redis.Addr().String(), "redis://:" + planted + "@redis:6379"},
 		{"auth_required: true", `request_headers: {set: {Authorization: "Bearer ` + planted + `\n"}}`},
 		{upstream, `upstream: "ftp://127.0.0.1:1/hooks/` + planted + `0123456789?key=` + planted + `0123456789"`},
-		{"password: ", "pasword: "},
+		{"password: ", "pasword: "}, // an unknown key with a secret value
 		{"\nroutes:", "\nforward_auth: {url: \"http://gateway:" + planted + "@auth\"}\nroutes:"},
 	} {
 		before := node.Metrics().Sum("gateway_config_reload_failures_total")
@@ -128,6 +130,7 @@ routes:
 	node.Stop()
 
 	output.WriteString(node.Log.String())
+	// Two secrets lack the planted word: the signature of the valid token, and the hash of the API key.
 	signature := good[strings.LastIndexByte(good, '.')+1:]
 	keyHash := strings.TrimPrefix(nodetest.KeyHash(planted+"-api-key"), "sha256:")
 	for line := range strings.Lines(output.String()) {

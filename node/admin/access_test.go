@@ -27,6 +27,7 @@ func TestSingleSignOnProxyNamesTheUser(t *testing.T) {
 		}
 	}
 
+	// Ann alone, Ann with a foreign token that the proxy passes on, and one of the port's own tokens.
 	expect(200, ssoProxy, ann)
 	expect(200, ssoProxy, ann, bearer("a-token-of-the-identity-provider"))
 	expect(200, ssoProxy, bearer("viewer"))
@@ -82,15 +83,17 @@ func TestSingleSignOnCanGiveEverybodyARole(t *testing.T) {
 			t.Errorf("%s with %q: got %d %s, want %d", request, headers, got.Code, got.Body, want)
 		}
 	}
-	expect(403, "GET /cluster", "X-Email: eve@example.com")
+	expect(403, "GET /cluster", "X-Email: eve@example.com") // eve has no role yet
 
 	open := team()
 	open.Tokens = append(open.Tokens, config.Account{Name: config.Everybody, Role: config.RoleViewer})
 	access.Store(open)
 
 	expect(200, "GET /cluster", "X-Email: eve@example.com")
-	expect(403, "POST /auth/revocations", "X-Email: eve@example.com", ownOrigin)
-	expect(401, "GET /cluster", "X-Email: "+config.SharedTokenName) // it is reserved
+	expect(403, "POST /auth/revocations", "X-Email: eve@example.com", ownOrigin) // a viewer cannot change anything
+
+	// The name of the shared admin.token is reserved.
+	expect(401, "GET /cluster", "X-Email: "+config.SharedTokenName)
 }
 
 // Hashes may be in a repository that many users can read. The key of a session cookie is derived from the hash, so they
@@ -141,7 +144,7 @@ func TestSessionFollowsItsAccount(t *testing.T) {
 	demoted := config.Account{Name: "otto", Hash: hashOf("operator"), Role: config.RoleViewer}
 	access.Store(&config.AdminAccess{Tokens: []config.Account{nextToken, demoted}})
 	expect(`"role": "viewer"`)
-	port.server.Publish()
+	port.server.Publish() // would send the next state, but must end the stream
 	if _, ok := page.next(); ok {
 		t.Error("the page continues with the old role")
 	}
@@ -262,6 +265,7 @@ func TestTrailerCannotNameAUser(t *testing.T) {
 	const body = "f\r\n{\"name\": \"eve\"}\r\n0\r\n" + // one chunk, and the last one
 		"X-Email: ann@example.com\r\n\r\n"
 
+	// Any trailer gets a 400, whether or not the header announces it. X-Unannounced is only a filler.
 	for _, announcement := range []string{"Trailer: X-Email", "X-Unannounced: 1"} {
 		got := port.sendFrom(ssoProxy, "POST /keys", body, "Transfer-Encoding: chunked", announcement, ownOrigin)
 		if got.Code != http.StatusBadRequest {

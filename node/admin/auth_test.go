@@ -16,6 +16,7 @@ func TestOtherWebsitesCannotStartProfiles(t *testing.T) {
 	t.Parallel()
 	port := start(t, noToken)
 
+	// "same-site" can be another port or subdomain, and "none" is a URL that the operator has typed.
 	for site, want := range map[string]int{"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200} {
 		t.Run(site, func(t *testing.T) {
 			if got := port.send("GET /debug/pprof/cmdline", "", "Sec-Fetch-Site: "+site).Code; got != want {
@@ -57,11 +58,11 @@ func TestLoginNeedsTheTokenAndTheOwnOrigin(t *testing.T) {
 	f(401, "", ownOrigin)
 	f(401, otherToken, ownOrigin)
 	f(401, adminToken+"x", ownOrigin)
-	f(401, adminToken+strings.Repeat("x", maxBodyBytes), ownOrigin)
+	f(401, adminToken+strings.Repeat("x", maxBodyBytes), ownOrigin) // too large a form is just a wrong token
 
 	f(403, adminToken, "Origin: https://evil.example")
 	f(403, adminToken, "Origin: null")
-	f(403, adminToken, "X-No-Origin: 1")
+	f(403, adminToken, "X-No-Origin: 1") // a filler instead of the header
 
 	if got := port.send("POST /login?token="+adminToken, "", ownOrigin, formType); got.Code != 401 {
 		t.Errorf("a token in the URL, which proxies log: got status %d, want 401", got.Code)
@@ -120,7 +121,7 @@ func TestSession(t *testing.T) {
 		expect(403, "DELETE /keys/a", cookie, "Origin: http://localhost:9901")
 		expect(303, "POST /logout", cookie, bearer(adminToken))
 
-		// Wrong credentials.
+		// Wrong credentials: a wrong token, a changed cookie, the token itself as a cookie, and an empty one.
 		expect(401, "GET /cluster", cookie, bearer("wrong")) // the cookie is ignored
 		expect(401, "GET /cluster", cookie+"x")
 		expect(401, "GET /cluster", "Cookie: "+sessionCookie+"="+adminToken)
@@ -142,6 +143,7 @@ func TestSession(t *testing.T) {
 			t.Errorf("a node with another token: got status %d, want 401", resp.Code)
 		}
 
+		// A logout tells the browser to delete the cookie.
 		cookies := port.send("POST /logout", "", port.logIn(adminToken), ownOrigin).Cookies
 		if len(cookies) != 1 || cookies[0].MaxAge >= 0 || cookies[0].Value != "" {
 			t.Errorf("the logout sets %v, want an empty cookie that has expired", cookies)
@@ -167,7 +169,7 @@ func TestBrowsersAreRedirectedToTheLogin(t *testing.T) {
 	f("/", "login")
 	f("/cluster", "login")
 	f("/debug/pprof/", "../../login")
-	f("//evil.example/", "../../login")
+	f("//evil.example/", "../../login") // must not lead to that host
 
 	if to := port.postLogin(adminToken, ownOrigin).Header.Get("Location"); to != "./" {
 		t.Errorf("the login redirects to %q, want ./", to)
@@ -176,6 +178,7 @@ func TestBrowsersAreRedirectedToTheLogin(t *testing.T) {
 		t.Errorf("the logout redirects to %q, want login", to)
 	}
 
+	// A wrong token gets an explanation instead of another redirect.
 	wrong := port.send("POST /login", "token=x", formType, ownOrigin)
 	if !strings.Contains(wrong.Body, "not the admin token") {
 		t.Errorf("the response to a wrong token is %q", wrong.Body)
@@ -229,6 +232,7 @@ func TestEveryResponseHasSecurityHeaders(t *testing.T) {
 	t.Parallel()
 	port := start(t, adminToken)
 
+	// One response of each kind: pages, a stream, pprof, and the errors for a token, path, method or host.
 	for _, resp := range []response{
 		port.send("GET /login", ""),
 		port.send("GET /cluster", ""),
@@ -261,7 +265,7 @@ func TestEveryResponseHasSecurityHeaders(t *testing.T) {
 func TestFailedLoginsAreLoggedAtALimitedRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		port := start(t, adminToken)
-		const linesPerSecond = 5
+		const linesPerSecond = 5 // what the log's sampler lets through
 
 		for second := 1; second <= 3; second++ {
 			// The throttle puts 50 ms between wrong tokens, so all 10 fall into one period of the log's sampler. The
