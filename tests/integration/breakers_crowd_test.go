@@ -53,7 +53,7 @@ func TestBreakersProtectUpstreamFromManyUsers(t *testing.T) {
 
 	// While many clients fail, each of the three nodes lets one trial through per second (trialInterval). It may also
 	// send a probe every 5 s (open_ms). That makes ten trials and two probes in ten seconds, of 300 requests.
-	const maxReached = 3 * (10 + 2) // in ten seconds, each of three nodes may send ten trials and two probes
+	const maxReached = 3 * (10 + 2)
 	before := upstream.Count()
 	statuses := sendFor(10)
 	if reached := upstream.Count() - before; reached > maxReached {
@@ -61,7 +61,7 @@ func TestBreakersProtectUpstreamFromManyUsers(t *testing.T) {
 	}
 
 	upstream.Heal()
-	sendFor(2) // time for the next trial, which succeeds and closes the breaker
+	sendFor(2) // a second until the next trial, which succeeds and closes the breaker, and one of slack
 	waitForBreakers(t, upstream, "closed", nodes...)
 	if got := sendFor(1); got[http.StatusOK] != requestsPerSecond {
 		t.Errorf("after the outage, the users got %v, want only 200", got)

@@ -117,11 +117,12 @@ func TestIsolatedNodeCannotOpenBreakersForAll(t *testing.T) {
 		requestExpecting(t, node, http.StatusOK)
 		failOnce.Store(true)
 		requestExpecting(t, node, http.StatusServiceUnavailable)
-		for range 2 * threshold { // all are served, so the breaker has stayed closed
+		for range 2 * threshold { // any number would do: all are served, so the breaker has stayed closed
 			requestExpecting(t, node, http.StatusOK)
 		}
 	}
 
+	// The successes of the others have not closed the breaker of the isolated node.
 	requestExpecting(t, isolated, http.StatusServiceUnavailable)
 	waitForBreakers(t, upstream, "open", isolated)
 }
@@ -144,6 +145,7 @@ func TestBreakersFollowUpstreamUnderLoad(t *testing.T) {
 	defer running.Wait()
 	defer stop()
 
+	// The 50 is arbitrary: the load only has to be under way.
 	testutil.Eventually(t, "the upstream receives requests", func() bool { return upstream.Count() > 50 })
 
 	upstream.Fail("status=503")
@@ -151,12 +153,14 @@ func TestBreakersFollowUpstreamUnderLoad(t *testing.T) {
 		nodetest.WaitForLog(t, node, "breaker changed", `"state":"open"`)
 	}
 
+	// Requests still reach the upstream, although all breakers have opened. The 3 is arbitrary.
 	probed := upstream.Count()
 	testutil.Eventually(t, "the upstream is probed", func() bool { return upstream.Count() >= probed+3 })
 
 	upstream.Heal()
 	waitForBreakers(t, upstream, "closed", nodes...)
 
+	// Any status will do, but no request may have gone unanswered.
 	stop()
 	running.Wait()
 	for _, result := range results {
@@ -184,6 +188,7 @@ func TestBreakerOverrideHoldsForCluster(t *testing.T) {
 	expectAdmin(t, nodes[0], "POST /cluster/breakers", open, http.StatusOK)
 	waitForStatus(http.StatusServiceUnavailable)
 
+	// The 503 comes from the gateway.
 	before := upstream.Count()
 	requestExpecting(t, nodes[1], http.StatusServiceUnavailable)
 	if upstream.Count() != before {

@@ -75,6 +75,7 @@ func TestChangesReachAllCaches(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
+			// The first round fills the caches, so the second must not reach the upstream.
 			getFromEachNode(t)
 			before := upstreamRequests.Load()
 			getFromEachNode(t)
@@ -136,6 +137,7 @@ func TestCacheCollapsesRequestsAndOutlivesItsUpstream(t *testing.T) {
 		t.Errorf("the upstream got %d requests, want one from each node", requests.Load())
 	}
 
+	// The stored responses are still fresh, so nobody needs the upstream.
 	upstream.Stop()
 	requestAllAtOnce("upstream is down")
 }
@@ -182,6 +184,7 @@ routes:
 	withoutCache := startNode(t, config)
 	harness.WaitForMembers(t, []*harness.Node{node, withoutCache})
 
+	// 200 instead of 202 means that the other member has confirmed it.
 	testutil.Eventually(t, "the purge is durable", func() bool {
 		return node.AdminRequest("POST", "/cache/purge", `{"all": true}`).Status == 200
 	})

@@ -38,7 +38,7 @@ func TestNodeWithWrongClusterKeyStaysUnready(t *testing.T) {
 	waitForStolenTokenStatus(t, 503, node)
 
 	// It becomes ready once it has given up waiting for Redis, which it does after 30 s.
-	clock.Set(time.Now().Add(time.Hour))
+	clock.Set(time.Now().Add(time.Hour)) // any time beyond those 30 s
 	resp := node.Get("/ready")
 	if resp.Status != 200 || strings.Contains(node.Log.String(), "different cluster.secret_key") {
 		t.Errorf("while Redis is down: got %d %s, want 200 and no word about the key", resp.Status, resp.Body)
@@ -65,7 +65,7 @@ func TestNodeThatCannotJoinDoesNotChangeTheKeyInRedis(t *testing.T) {
 	t.Parallel()
 	config := nodeConfig(harness.StartRedis(t).Addr, privateRoute)
 	healthy := startNodeFromYAML(t, withClusterKeys(config, oldClusterKey))
-	revokeStolenToken(t, healthy)
+	revokeStolenToken(t, healthy) // Redis gets data that was written with the old key
 
 	// The healthy node cannot read the gossip of this one, which is encrypted with the new key.
 	config.Join = healthy.Cluster().Own().Address
@@ -98,7 +98,8 @@ func TestNodeThatMissedARotationCallsNothingDurable(t *testing.T) {
 		t.Errorf("got the problems %+v, want the first to name cluster.secret_key", view.Problems)
 	}
 
-	missed.Stop() // it tries to write its state to Redis, which must not lock out the new key
+	// As it stops, it tries to write its state to Redis. A node with only the new key must still find the revocation.
+	missed.Stop()
 	rotated = startNodeFromYAML(t, withClusterKeys(config, newClusterKey))
 	waitForStolenTokenStatus(t, 401, rotated)
 }

@@ -37,7 +37,7 @@ routes:
 }
 
 // noticeOutage sends five requests for /other to each node, because five failed calls in a row make a node give up on
-// Redis. It checks that all are admitted, and waits until the nodes use local limits.
+// Redis. It checks that all are admitted, and waits until the nodes use local limits and /cluster names the failure.
 func noticeOutage(t *testing.T, nodes ...*harness.Node) {
 	t.Helper()
 	for _, node := range nodes {
@@ -139,11 +139,13 @@ func TestClusterLimitSurvivesRedisOutage(t *testing.T) {
 		t.Errorf("the nodes admitted %v without Redis, want %v", got, want)
 	}
 
+	// The nodes return to Redis by themselves.
 	redis.Start()
 	harness.WaitForRedis(t, nodes...)
 }
 
-// One node loses Redis. The others notice it and leave it its share of the limits until it is back.
+// One node loses Redis. Until it is back, the others count it in gateway_limiter_nodes_without_redis, which is the
+// number of shares of each limit that they leave unused.
 func TestPeersReserveShareForNodeWithoutRedis(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
@@ -207,7 +209,7 @@ func TestIsolatedNodeEnforcesItsShare(t *testing.T) {
 	isolated := nodes[last:]
 	others := nodes[:last]
 	noticeOutage(t, isolated...)
-	harness.WaitForMembers(t, isolated)
+	harness.WaitForMembers(t, isolated) // each side has dropped the other
 	harness.WaitForMembers(t, others)
 
 	// It sees only itself, but remembers that there were three nodes.
@@ -215,6 +217,7 @@ func TestIsolatedNodeEnforcesItsShare(t *testing.T) {
 		t.Errorf("the isolated node admitted %d requests, want %d", got, burst/3)
 	}
 
+	// When both faults end, the node rejoins and returns to Redis.
 	gossip.Isolate(harness.NoNode)
 	relay.Open()
 	harness.WaitForMembers(t, nodes)

@@ -20,6 +20,7 @@ routes:
   - {path: "/*", upstream: "http://127.0.0.1:1"}
 `})
 
+	// waitForConfigs waits until each node shows this many different hashes, in /cluster and in its metric.
 	waitForConfigs := func(count int) {
 		t.Helper()
 		testutil.Eventually(t, fmt.Sprintf("every node sees %d configurations", count), func() bool {
@@ -55,7 +56,7 @@ routes:
 	})
 }
 
-// Each node shows the status of all others.
+// GET /cluster on one node shows the traffic, the version and the configuration of another.
 func TestClusterShowsStatusOfEachNode(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
@@ -73,7 +74,7 @@ routes:
 	name := nodes[1].Cluster().Self
 	var member map[string]any // the second node, as the first one shows it
 	testutil.Eventually(t, "one node shows the requests and the mode of the other", func() bool {
-		nodes[1].Get("/")
+		nodes[1].Get("/") // traffic, for rps and p99_ms
 
 		var cluster struct{ Members []map[string]any }
 		nodes[0].AdminRequest("GET", "/cluster", "").JSON(t, &cluster)
@@ -115,8 +116,8 @@ routes:
 	}
 }
 
-// The gossip key is replaced in three steps, each on one node after the other. No message is lost, and the nodes still
-// notice when one of them leaves. A node encrypts with its first key, and decrypts with all of them.
+// The gossip key is replaced in three steps, each on one node after the other. A node encrypts with its first key, and
+// decrypts with all of them, so it never has to reject a message. Neither key may appear in the log.
 func TestGossipKeyIsReplacedByReload(t *testing.T) {
 	t.Parallel()
 	const next = "the-second-key-for-all-nodes"
@@ -146,6 +147,7 @@ func TestGossipKeyIsReplacedByReload(t *testing.T) {
 		})
 	}
 
+	// Gossip works with the new key alone: the others notice that a node leaves.
 	nodes[2].Stop()
 	nodes = nodes[:2]
 	harness.WaitForMembers(t, nodes)
@@ -172,6 +174,7 @@ func TestClosedGossipPortDegradesTheStatusThroughout(t *testing.T) {
 	closedPort := addrs[3]
 
 	var nodes []*harness.Node
+	// The third node advertises a port on which nobody listens. It can send gossip, but receives none.
 	for i, advertised := range []string{addrs[0], addrs[1], closedPort} {
 		config := harness.Config{
 			Bind:      addrs[i],

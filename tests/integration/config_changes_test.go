@@ -43,6 +43,7 @@ func TestChangeThreeMachines(t *testing.T) {
 	public := fileWith(`routes: [{path: /a, respond: {}}]`)
 	invalid := fileWith(`routes: [{path: /a, respond: {}, colour: red}]`)
 
+	// The machines gw1 to gw3 start with the private file.
 	machines := 0
 	nodes := harness.StartClusterWith(t, 3, harness.Config{Token: adminToken}, func(c harness.Config) *harness.Node {
 		machines++
@@ -66,6 +67,7 @@ func TestChangeThreeMachines(t *testing.T) {
 		t.Logf("%s", out)
 		return regexp.MustCompile(pattern).Match(out)
 	}
+	// deploy runs the guide's diff and its loop for a new file, and checks their output.
 	deploy := func(file, wantOutput string) {
 		t.Helper()
 		writeFile(t, filepath.Join(work, "config.yaml"), file)
@@ -74,12 +76,14 @@ func TestChangeThreeMachines(t *testing.T) {
 		}
 	}
 
+	// A valid file reaches all three nodes. The diff warns that it makes /a public.
 	deploy(public, `may open access: GET /a loses auth_required .*\n1 change\n`)
 	for _, node := range nodes {
 		node.Get("/a").CheckStatus(t, "a request without a token to "+node.Addr, 200)
 	}
 	testutil.Eventually(t, "all nodes agree", func() bool { return prints(status, `^ok: 3 nodes`) })
 
+	// The first node rejects an invalid file. All keep serving the previous one, and the second never gets the new one.
 	deploy(invalid, `unknown key`)
 	for _, node := range nodes {
 		node.Get("/a").CheckStatus(t, "after the rejection, a request to "+node.Addr, 200)

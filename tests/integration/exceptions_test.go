@@ -28,7 +28,7 @@ func TestBlocksAndOverridesHoldOnAllNodes(t *testing.T) {
 
 		// An override raises ann's quota, and leaves bob's as it is.
 		administer(t, nodes[0], "POST /overrides", `{"limit": "calls", "key": "ann", "number": 12}`)
-		expectServedOutOf30(t, nodes, "ann", "pro", 12-5)
+		expectServedOutOf30(t, nodes, "ann", "pro", 12-5) // she has used 5 already
 		expectServedOutOf30(t, nodes, "bob", "pro", 5)
 
 		administer(t, nodes[1], "POST /overrides", `{"limit": "calls", "key": "ann", "unlimited": true}`)
@@ -39,7 +39,7 @@ func TestBlocksAndOverridesHoldOnAllNodes(t *testing.T) {
 		administer(t, nodes[2], "POST /blocks", `{"address": "203.0.113.0/24", "for_s": 3600}`)
 		expectServedOutOf30(t, nodes, "ann", "pro", 0)
 
-		// Only Redis keeps the entries while no node runs.
+		// Each node refuses the blocked network, and is then stopped. New nodes can learn the entries only from Redis.
 		for _, node := range nodes {
 			node.Get("/a", "X-Forwarded-For", "203.0.113.9").CheckProblem(t, 403, "blocked")
 			node.Stop()
@@ -50,6 +50,7 @@ func TestBlocksAndOverridesHoldOnAllNodes(t *testing.T) {
 		getAs(t, nodes[0], "ann", "pro").CheckProblem(t, 403, "blocked")
 		expectUsage(t, nodes[0], "ann 42, bob 5") // 5 + 7 + 30 for ann; blocked requests are not billed
 
+		// Without the block, the unlimited override applies again. It has survived the restart too.
 		administer(t, nodes[0], "DELETE /blocks", `{"user": "ann"}`)
 		expectServedOutOf30(t, nodes, "ann", "pro", 30)
 
@@ -113,14 +114,15 @@ func TestOverrideKeepsTheUsageInTheBucketOfAPlan(t *testing.T) {
 	const limit = "{name: calls, key_by: ip, quota: 3, per: month, by_plan: {pro: 10}}"
 	node := startNodeWithRedis(t, limitConfig(harness.StartRedis(t).Addr, limit))
 	nodes := []*harness.Node{node}
-	expectServedOutOf30(t, nodes, "ann", "pro", 10)
+	expectServedOutOf30(t, nodes, "ann", "pro", 10) // the quota of pro, all from 127.0.0.1
 
 	administer(t, node, "POST /overrides", `{"limit": "calls", "key": "127.0.0.1", "number": 12}`)
 	expectServedOutOf30(t, nodes, "ann", "pro", 12-10)
-	nodetest.WaitForLog(t, node, "override is 12 until")
+	nodetest.WaitForLog(t, node, "override is 12 until") // the change is logged with its number
 }
 
 // A request for /a costs 10 tokens. An override of fewer tokens could admit it only by charging less, so it is refused.
+// /cheap shares the limit at a cost of 1: the highest cost of all routes counts, not the first.
 func TestOverrideNeverLowersTheCostOfARequest(t *testing.T) {
 	t.Parallel()
 	node := startNodeWithRedis(t, proxiedConfig(harness.StartRedis(t).Addr, `
@@ -141,6 +143,7 @@ routes:
 		t.Errorf("got %d %s, want an error that names the highest cost", resp.Status, resp.Body)
 	}
 
+	// An override of exactly that cost is accepted.
 	administer(t, node, "POST /overrides", `{"limit": "calls", "key": "ann", "number": 10, "for_s": 3600}`)
 	if got := getAs(t, node, "ann", "default").Header.Get("RateLimit-Policy"); got != `"calls";q=10;w=86400` {
 		t.Errorf("got %s, want one request of 10 tokens a day", got)
@@ -165,7 +168,7 @@ func TestLookupShowsNoOverrideThatHasEnded(t *testing.T) {
 	}{
 		{
 			rateLimit: "{name: calls, key_by: user, quota: 3, per: month, by_plan: {pro: 5}}",
-			limit:     "ip:name:calls",
+			limit:     "ip:name:calls", // the limit "calls" counts anonymous clients by address, under this name
 			key:       "127.0.0.1",
 			want:      allowance{Number: 3, Source: "limit"},
 		},
@@ -220,6 +223,7 @@ func TestLookupShowsNoOverrideThatHasEnded(t *testing.T) {
 				t.Errorf("the lookup shows %+v, want 0 remaining of %+v", shown, test.want)
 			}
 
+			// Requests agree with the lookup: 5 of 3 are used.
 			node.Get("/a", headers...).CheckProblem(t, 429, "quota-exceeded")
 		})
 	}
@@ -338,8 +342,8 @@ routes:
 		{from: "rate: 5", to: "quota: 5", wantIgnored: true},
 		{from: "key_by: user", to: `key_by: "claim:sub"`, wantIgnored: true},
 		{from: "rate: 5", to: "rate: 5, cost_from: bytes", wantIgnored: true},
-		{from: "rate: 5", to: "rate: 7", wantIgnored: false},
-		{from: "name: calls", to: "name: other", wantIgnored: true},
+		{from: "rate: 5", to: "rate: 7", wantIgnored: false},        // another number of the same thing
+		{from: "name: calls", to: "name: other", wantIgnored: true}, // the limit "calls" is gone
 	}
 	for _, edit := range edits {
 		nodetest.Reload(t, node, strings.Replace(config.YAML(), edit.from, edit.to, 1))
@@ -424,6 +428,7 @@ func TestEveryUserInTheLogCanBeBlockedAndRevoked(t *testing.T) {
 	}
 }
 
+// An operator who knows the real name of a user need not use the spelling of the log.
 func TestExactNameOfAUserCanBeBlockedAndRevoked(t *testing.T) {
 	t.Parallel()
 	const name = "山田\u3000太郎" // the log shows this space as _
@@ -432,6 +437,7 @@ func TestExactNameOfAUserCanBeBlockedAndRevoked(t *testing.T) {
 	administer(t, node, "POST /blocks", `{"user": "`+name+`", "for_s": 3600}`)
 	getAs(t, node, name, "pro").CheckProblem(t, 403, "blocked")
 
+	// The token is checked before the block, so a revocation turns the 403 into a 401.
 	administer(t, node, "POST /auth/revocations", `{"user": "`+name+`"}`)
 	if got := getAs(t, node, name, "pro").Status; got != 401 {
 		t.Errorf("got %d after the revocation, want 401", got)
@@ -490,6 +496,7 @@ routes:
 		node.Get(path, headers...).CheckStatus(t, fmt.Sprintf("%s %.20q", path, headers), want)
 	}
 
+	// ann is refused whether a token, a middleware or the service names her. bob is the control.
 	for user, want := range map[string]int{"ann": 403, "bob": 200} {
 		token := "Bearer " + harness.Token(t, user)
 		expect(want, "/a", "Authorization", token)
@@ -504,6 +511,7 @@ routes:
 		return listUsage(t, node, "").String() == "127.0.0.1 10"
 	})
 
+	// The block of 203.0.113.77/24 covers exactly that network, also as IPv4-mapped addresses.
 	for address, want := range map[string]int{
 		"203.0.112.255":      200,
 		"203.0.113.0":        403,
@@ -515,6 +523,6 @@ routes:
 		"192.0.2.1":          200, // only a user with this name is blocked
 	} {
 		expect(want, "/a", "X-Forwarded-For", address)
-		expect(200, "/health", "X-Forwarded-For", address)
+		expect(200, "/health", "X-Forwarded-For", address) // blocks do not apply to health checks
 	}
 }

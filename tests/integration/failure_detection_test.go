@@ -29,7 +29,7 @@ func startSettledPeers(t *testing.T, net *network, count int) (peers []*cluster.
 
 // A crashed peer sends and receives nothing. Members that have left cannot confirm a suspicion, which must not delay
 // it. The order of probes is random, but the limit also holds for the worst order. A peer probes one member every
-// 0.7 s, and drops a member 4.2 s after a failed probe.
+// 0.7 s, and drops a member 4.2 s after a failed probe. docs/operate/cluster.md promises the 12 s.
 func TestCrashIsNoticedWithin12Seconds(t *testing.T) {
 	tests := []struct{ size, left, crashed int }{
 		{size: 3, crashed: 1},
@@ -73,7 +73,7 @@ func TestCrashIsNoticedWithin12Seconds(t *testing.T) {
 // On a busy machine, a process can stall for seconds. It stays a member, unless its refutation misses a peer. Gossip is
 // random, so that happens in about one cluster of 3,000.
 func TestStalledPeerStaysMember(t *testing.T) {
-	const clusters, allowed = 100, 2
+	const clusters, allowed = 100, 2 // usually none drops it; the 2 are slack for bad luck
 	dropped := 0
 	for range clusters {
 		synctest.Test(t, func(t *testing.T) {
@@ -117,7 +117,7 @@ func TestStateCrossesBrokenLink(t *testing.T) {
 		net.BreakLink(address(1), address(2))
 		openBreaker(breakers[0], "backend")
 
-		synctest.Wait()
+		synctest.Wait() // messages are delivered, but no time passes
 		if !hasReportOfFirst(breakers[2]) {
 			t.Error("the third peer does not have the report at once")
 		}
@@ -156,7 +156,7 @@ func TestWrongClockIsReported(t *testing.T) {
 		}{
 			{offset: 4 * time.Second, wantOffset: 0, wantWarnings: 0}, // up to 5 s (maxClockOffset) count as 0
 			{offset: 15 * time.Minute, wantOffset: 15 * time.Minute, wantWarnings: 1},
-			{offset: 0, wantOffset: 0, wantWarnings: 1},
+			{offset: 0, wantOffset: 0, wantWarnings: 1}, // corrected, so the next skew is warned of again
 			{offset: -6 * time.Second, wantOffset: -6 * time.Second, wantWarnings: 2},
 		}
 		for _, step := range steps {
@@ -167,7 +167,7 @@ func TestWrongClockIsReported(t *testing.T) {
 			skewed.SetMeta(func(meta *cluster.Meta) { meta.WithoutRedis = !meta.WithoutRedis })
 			time.Sleep(200 * time.Millisecond) // two rounds of gossip
 
-			if got := observer.Members()[1].ClockOffset; got != step.wantOffset {
+			if got := observer.Members()[1].ClockOffset; got != step.wantOffset { // sorted by name, so node-2
 				t.Errorf("clock off by %s: got %s, want %s", step.offset, got, step.wantOffset)
 			}
 			if got := strings.Count(logs.String(), "node clock is skewed"); got != step.wantWarnings {

@@ -114,24 +114,25 @@ func makeChanges(t *testing.T, node *harness.Node) map[string]string {
 	return secrets
 }
 
-// expectChanges checks that the changes of makeChanges are in effect, two hours later.
+// expectChanges checks that the changes of makeChanges are in effect, two hours later: the purge, the audit log, the
+// API keys, the revocations, the blocks, and the overrides of a limit and a breaker. No message may have been rejected.
 func expectChanges(t *testing.T, node *harness.Node, secrets map[string]string) {
 	t.Helper()
 	if got := node.Metrics().Sum("gateway_cache_purges_total"); got != 1 {
 		t.Errorf("the node has applied %v purges, want 1", got)
 	}
 
-	const wantEvents = 15 - 1 // all changes but the block of a network, which only its own node logs
+	const wantEvents = 15 - 1 // makeChanges makes 15, but only its own node logs the block of a network
 	if got := strings.Count(node.AdminRequest("GET", "/cluster", "").Body, `"action"`); got != wantEvents {
 		t.Errorf("the audit log has %d events, want %d", got, wantEvents)
 	}
 
 	for name, want := range map[string]int{
 		"patched":     200,
-		"expired":     401,
+		"expired":     401, // an hour ago
 		"deleted":     401,
-		"leaked":      401,
-		"overlapping": 200,
+		"leaked":      401, // replaced without an overlap
+		"overlapping": 200, // replaced with an overlap of a day
 		"current":     200,
 	} {
 		node.Get("/private", "X-API-Key", secrets[name]).CheckStatus(t, "the "+name+" secret", want)
@@ -226,6 +227,7 @@ func TestRecordedMessages(t *testing.T) {
 	forEachRecording(t, func(t *testing.T, recorded recording) {
 		node, _ := replay(t, recorded, recorded.Meta, recorded.Messages)
 
+		// The recorded node also reported that it had opened this breaker.
 		if got := node.Cluster().Breaker(failedBackend); !slices.Contains(got.By, recorded.Name) {
 			t.Errorf("the failed backend: got %+v, want a report of %s", got, recorded.Name)
 		}
@@ -246,8 +248,8 @@ func TestRecordedAntiEntropy(t *testing.T) {
 func TestPeerFromTheFuture(t *testing.T) {
 	forEachRecording(t, func(t *testing.T, recorded recording) {
 		// Each message is a version, a topic and its data. The data begins with a version too.
-		const version, unknownKind, unknownCommit = 2, 99, 1001
-		entry := encode("key", "value", 0, 1, 1, 0) // any valid entry of a map
+		const version, unknownKind, unknownCommit = 2, 99, 1001 // this release has version 1; the others are arbitrary
+		entry := encode("key", "value", 0, 1, 1, 0)             // any valid entry of a map
 		messages := [][]byte{
 			encode(version, "a later topic", "anything"),
 			encode(version, "maps", encode(version, unknownKind, recorded.Name, "a later kind")),
@@ -268,9 +270,11 @@ func TestPeerFromTheFuture(t *testing.T) {
 			t.Error("the node has confirmed a change of a map that it does not have")
 		}
 
+		// fromTheFuture has added laterField to each entry. The node must keep it for other peers.
 		peer.pull("revocations")
 		peer.await(t, "the node has passed on the later field", kindPage, laterField)
 
+		// A pull of an unknown map gets a response too.
 		peer.pull("a later map")
 		peer.await(t, "the node has answered that it has no such entries", kindPage, "a later map")
 	})
@@ -320,7 +324,7 @@ func TestNamesOfRedisKeysStayTheSame(t *testing.T) {
 	server := harness.StartRedis(t)
 	node := startFormatsNode(t, server.Addr, whileRecording)
 	makeChanges(t, node)
-	node.Stop()
+	node.Stop() // a node that stops writes its state to Redis
 
 	// A node with an identity provider also stores that provider's public keys.
 	provider := harness.StartUpstream(t)
@@ -343,8 +347,8 @@ func TestNamesOfRedisKeysStayTheSame(t *testing.T) {
 		"gateway:map:overrides:" + fingerprint,
 		"gateway:map:purges:" + fingerprint,
 		"gateway:map:revocations:" + fingerprint,
-		"gateway:times:api_keys",
-		"gateway:value:owner",
+		"gateway:times:api_keys", // when each key was last used
+		"gateway:value:owner",    // which cluster key the data belongs to
 	}
 	if got := sharedKeys(t, server); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
@@ -381,10 +385,10 @@ func TestRecordFormats(t *testing.T) {
 		SortedSets: map[string][]redis.Z{},
 	}
 
-	// Provoke a message for each topic that the changes have not used.
+	// Provoke a message for each topic that the changes have not used. The 1 that begins a message is its version.
 	testutil.Eventually(t, "the breaker is open", func() bool { return node.Get("/failed").Status == 503 })
 	harness.Request(t, "POST", node.URL("/items/changed"), "") // an invalidation
-	peer.send(encode(1, "node_status", `{"from":"recorder"}`))
+	peer.send(encode(1, "node_status", `{"from":"recorder"}`)) // asks for the node's status
 	for _, topic := range []string{"breakers", "cache", "node_status"} {
 		hasTopic := func(m []byte) bool { return bytes.HasPrefix(m, encode(1, topic)) }
 		testutil.Eventually(t, "a message about "+topic, func() bool {

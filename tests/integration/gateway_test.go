@@ -15,7 +15,7 @@ import (
 
 // These are patterns for [checkHeaderPatterns].
 const (
-	anHour = `^3\d{3}$` // in seconds; a slow machine may need some of them
+	anHour = `^3\d{3}$` // 3600 s, with slack down to 3000 for the time that a slow machine needs
 	absent = `^$`
 )
 
@@ -60,6 +60,7 @@ routes:
 	}
 	tokensLeftFor := func(user string) int { return takeWithRedisRate(user, 0) }
 
+	// redis_rate takes all of ada's tokens. Then the other direction: the node takes tokens of eve.
 	takeWithRedisRate("ada", burst)
 	testutil.Eventually(t, "the node sees that redis_rate has emptied the bucket", func() bool {
 		return statusOf("ada") == 429

@@ -70,6 +70,7 @@ routes:
 			defer stop()
 
 			// The attacker sends a large body that is never read, too many header fields, and requests that it cancels.
+			// The 20 × 20 rounds are arbitrary.
 			attack.Go(func() { attackWith(ctx, node, "/unread", strings.Repeat("x", 1<<20)) })
 			for range 20 {
 				attack.Go(func() {
@@ -82,7 +83,7 @@ routes:
 				})
 			}
 
-			// Meanwhile, another client sends a mix of requests. All must succeed.
+			// Meanwhile, another client sends an arbitrary mix of GETs, POSTs and slow requests. All must succeed.
 			for i := range 100 {
 				method := "GET"
 				path := "/"

@@ -19,8 +19,10 @@ func TestDeletionSays404OnlyIfRedisLacksTheKey(t *testing.T) {
 	harness.WaitForRedis(t, direct, relayed)
 	addKey(t, relayed, `{"name": "loaded"}`) // proves that the node has loaded the keys
 
+	// Redis confirms that there is no such key.
 	expectAdmin(t, relayed, "DELETE /keys/shop", "", 404)
 
+	// Now the key exists, but the node that is cut off cannot find that out.
 	relay.Close()
 	addKey(t, direct, `{"name": "shop"}`)
 	expectAdmin(t, relayed, "DELETE /keys/shop", "", 503)

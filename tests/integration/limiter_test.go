@@ -169,7 +169,8 @@ type outage struct {
 }
 
 // checkOutage sends 20 requests each before, during and after an outage, and a few until the limiter notices it. The
-// buckets must have room for them. All requests must pass, and each must be charged to all buckets once.
+// buckets must have room for them. All requests must pass, and each must be charged to all buckets once. The limiter
+// must log the outage and the recovery.
 //
 // Whether Redis has charged a check that failed or timed out cannot be known. So the bounds differ by
 // the few checks until the limiter stops asking Redis.
@@ -185,6 +186,7 @@ func checkOutage(t *testing.T, rateLimiter *testLimiter, fault outage, buckets .
 
 	fault.end()
 	testutil.Eventually(t, "Redis decides again", func() bool {
+		// Remember how many calls had failed when the outage ended. A later failure excuses a missing charge below.
 		if m := rateLimiter.Metrics(); m.Sum("gateway_limiter_breaker_state") != 0 {
 			failed = m.FailedCalls()
 		}

@@ -16,7 +16,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// nginx and HAProxy send each user to the same node with the configurations of docs/operate/load-balancer.md.
+// nginx and HAProxy send each user to the same node with the configurations of docs/operate/load-balancer.md. They also
+// pass large headers, and let no client forge its address or other forwarding headers.
 func TestLoadBalancersChooseNodeByUser(t *testing.T) {
 	t.Parallel()
 	testutil.RequireLinux(t, "several loopback addresses")
@@ -169,7 +170,8 @@ func (b *balancedNodes) nodeOfEach() map[string]string {
 	return nodes
 }
 
-// request returns the node that has answered. It also checks what the upstream learns about the client.
+// request returns the node that has answered. It sends forged forwarding headers, and checks that the upstream gets
+// none of them, but the real address.
 func (b *balancedNodes) request(c caller) (node string) {
 	b.t.Helper()
 	req, err := http.NewRequestWithContext(b.t.Context(), http.MethodGet, "http://"+b.addr+"/orders", nil)

@@ -87,7 +87,7 @@ func checkLockoutIsShared(t *testing.T, first, second *testLockout, key string) 
 	}
 
 	got := second.login(key, lockout.Succeeded)
-	if got.Allowed || got.RetryAfter < 14*time.Minute || got.RetryAfter > 15*time.Minute {
+	if got.Allowed || got.RetryAfter < 14*time.Minute || got.RetryAfter > 15*time.Minute { // a minute of slack
 		t.Errorf("the other node got %+v, want a lockout of 15 minutes", got)
 	}
 
@@ -134,7 +134,7 @@ func TestRedisLearnsTheRealNumberOfFailuresOfAnOutage(t *testing.T) {
 	config := reliableRedisAt(server.Addr)
 	cutOff := startLockout(t, config)
 	other := startLockout(t, config)
-	other.login("ann", lockout.Failed)
+	other.login("ann", lockout.Failed) // Redis has one failure, which the report must add to
 
 	cutOff.isLocal.Store(true)
 	for i, wantAllowed := range []bool{true, true, false} {
@@ -182,7 +182,7 @@ func TestUnsentFailuresDoNotWaitBehindLockouts(t *testing.T) {
 	server := harness.StartRedis(t)
 	node := startLockout(t, reliableRedisAt(server.Addr))
 
-	node.isLocal.Store(true)
+	node.isLocal.Store(true) // the outage begins
 	for i := range 40_000 {
 		node.Charge(failuresOf("flood "+strconv.Itoa(i)), 6) // locks the caller out, and leaves nothing to send
 	}
@@ -190,6 +190,7 @@ func TestUnsentFailuresDoNotWaitBehindLockouts(t *testing.T) {
 		node.login(strconv.Itoa(i), lockout.Failed)
 	}
 
+	// The outage ends. Eventually gives up long before 40,000 lockouts are refreshed, which takes 400 s.
 	node.isLocal.Store(false)
 	testutil.Eventually(t, "Redis has a key for each of the 250 failed logins", func() bool {
 		return server.Client.DBSize(t.Context()).Val() == 250
@@ -214,6 +215,7 @@ func TestRefundSurvivesARestartOfRedis(t *testing.T) {
 		return !isLockedOut
 	})
 
+	// Without Redis, the node decides by what it remembers, which must not be the old lockout.
 	server.Stop()
 	if got := first.login("ann", lockout.Succeeded); !got.Allowed || got.Source != limiter.SourceLocal {
 		t.Errorf("during the restart: got %+v, want that the node itself allows the login", got)

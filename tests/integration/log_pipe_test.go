@@ -48,6 +48,7 @@ func TestNodeSurvivesEndOfLogReader(t *testing.T) {
 
 	_ = reader.Close()
 
+	// Each request writes a line of the access log to the broken pipe.
 	testutil.Eventually(t, "log lines are dropped and counted", func() bool {
 		node.Get("/")
 		return node.Metrics().Sum("gateway_log_dropped_total") > 0

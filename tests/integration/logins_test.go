@@ -55,7 +55,7 @@ func TestNodesShareALockout(t *testing.T) {
 	nodes, _ := startLoginCluster(t, harness.StartRedis(t).Addr, 3)
 
 	testutil.Eventually(t, "the nodes that have seen no wrong password reject the right one", func() bool {
-		login(nodes[0], "wrong")
+		login(nodes[0], "wrong") // one more failure in each round, until the address is locked out
 		return login(nodes[1], "right") == 429 && login(nodes[2], "right") == 429
 	})
 
@@ -70,7 +70,7 @@ func TestNodesWithoutRedisDivideTheAllowedFailures(t *testing.T) {
 	t.Parallel()
 	nodes, page := startLoginCluster(t, noRedis, 2)
 
-	for i := range 40 {
+	for i := range 40 { // far more than are allowed
 		login(nodes[i%len(nodes)], "wrong")
 	}
 

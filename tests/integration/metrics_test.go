@@ -48,6 +48,7 @@ func TestMetricsAreDocumented(t *testing.T) {
 	}
 
 	existing := metricNames(node.metricsPage(t))
+	// These two exist, but not on this node.
 	existing[onlyWithTLS] = true
 	existing[onlyWithMiddleware] = true
 
@@ -106,8 +107,8 @@ func TestSeriesDoNotGrowWithClients(t *testing.T) {
 		return len(harness.ParseMetrics(node.metricsPage(t)))
 	}
 
-	node.metricsPage(t) // creates the series of /metrics itself
-	before := countSeriesAfter(1)
+	node.metricsPage(t)           // creates the series of /metrics itself
+	before := countSeriesAfter(1) // creates the series that such requests need, whoever sends them
 	after := countSeriesAfter(2)
 
 	// A busy machine may add a few series, such as one for status 5xx, but not one for each client.
@@ -124,7 +125,7 @@ func TestReloadRemovesSeriesOfDeletedRoutes(t *testing.T) {
 	t.Parallel()
 	node := startWithAllFeatures(t)
 	node.updateAllMetrics(t)
-	node.Get("/health")
+	node.Get("/health") // creates a series that must survive
 
 	deleted := []string{
 		`="/dead"`,
@@ -157,6 +158,7 @@ func TestReloadRemovesSeriesOfDeletedRoutes(t *testing.T) {
 		}
 	}
 
+	// The counters of a remaining route and of the built-in ones were above 0, and have not been reset.
 	after := node.Metrics()
 	for _, label := range []string{`route="/users/*"`, `route="/health"`, `route="unmatched"`, `route="preflight"`} {
 		got := after.Sum("http_requests_total", label)

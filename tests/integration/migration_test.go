@@ -40,6 +40,7 @@ func TestMigrationFromKong(t *testing.T) {
 	example.get("/catalog/a?fail=1&reset=1").reaches("catalog", "/catalog/a?fail=1&reset=1")
 	example.get("/catalog/b?fail=1").hasStatus(503)
 
+	// The catalog allows the shop's origin, and the gateway answers the preflight itself.
 	example.get("/catalog", "Origin: https://shop.example.com").
 		reaches("catalog", "/catalog").
 		clientGets("Access-Control-Allow-Origin", "https://shop.example.com")
@@ -51,19 +52,20 @@ func TestMigrationFromKong(t *testing.T) {
 		upstreamGets("X-Consumer-Username", "").
 		upstreamGets("X-Consumer-ID", "1")
 
-	example.get("/catalogue").hasStatus(404)
+	example.get("/catalogue").hasStatus(404)                // /catalog/* matches whole segments
 	example.send("POST", "/catalog", noBody).hasStatus(405) // the route allows only GET
-	example.get("/catalog/../orders").hasStatus(400)
-	example.get("/metrics").hasStatus(404) // the example moves it to the admin port
+	example.get("/catalog/../orders").hasStatus(400)        // dot segments are refused
+	example.get("/metrics").hasStatus(404)                  // the example moves it to the admin port
 
-	// The gateway does not look for a key where Kong does.
+	// Orders need a key, and the gateway does not look for it where Kong does. These refusals use no tokens.
 	example.get("/orders/7").hasStatus(401)
 	example.get("/orders/7", "apikey: example-key-of-acme").hasStatus(401)
 	example.get("/orders/7?apikey=example-key-of-acme").hasStatus(401)
 	example.get("/orders/7", guestKey).hasStatus(403) // a valid key without the scope "partners"
 	example.send("POST", "/orders", mebibyte+1, acmeKey).hasStatus(413)
 
-	// Both keys of the consumer share five requests. The route replaces /orders by /v1.
+	// Both keys of the consumer share five requests. The route replaces /orders by /v1, and removes the key and the
+	// forged headers. Of the three headers for the remaining requests, the last two are Kong's.
 	example.get("/orders/7", acmeKey, "X-Consumer-Username: root", "X-Consumer-Groups: admins").
 		reaches("orders", "/v1/7").
 		upstreamGets("X-Consumer-Username", "acme").
@@ -111,6 +113,7 @@ func TestMigrationOfAPIKeys(t *testing.T) {
 	writeFile(t, configFile, example.localGateway(withFile+setting))
 	example.addr = harness.StartFile(t, configFile).Addr
 
+	// Now Kong's header and query parameter "apikey" work, beside X-API-Key. The route replaces /orders by /v1.
 	example.get("/orders/7", "apikey: example-key-of-acme").
 		reaches("orders", "/v1/7").
 		upstreamGets("X-Consumer-Username", "acme").
@@ -128,6 +131,7 @@ func TestMigrationFromTraefik(t *testing.T) {
 	example := newMigrationExample(t)
 	example.startGateway(documentedExample(t, "migrate/traefik.md", "After", "yaml"))
 
+	// The shop's route keeps the Host, removes X-Debug and adds X-Frame-Options. Only the login service may set X-User.
 	example.get("/basket", "X-Debug: 1", "X-User: root").
 		reaches("shop", "/basket").
 		upstreamGets("Host", "shop.example.com").
@@ -135,14 +139,17 @@ func TestMigrationFromTraefik(t *testing.T) {
 		upstreamGets("X-User", "").
 		clientGets("X-Frame-Options", "DENY")
 	example.send("POST", "/upload", 4*mebibyte+1).reaches("shop", "/upload") // above the gateway's default limit
-	example.get("/apiary").reaches("shop", "/apiary")
-	example.get("/internal/users").hasStatus(403) // only for 10.0.0.0/8
+	example.get("/apiary").reaches("shop", "/apiary")                        // /api/* matches whole segments
+	example.get("/internal/users").hasStatus(403)                            // only for 10.0.0.0/8
+
+	// Paths that an upstream could read as another one are refused. Other hosts get nothing, not even the metrics.
 	example.get("//internal/users").hasStatus(400)
 	example.get("/a/../basket").hasStatus(400)
 	example.get("/basket", "Host: other.example.com").hasStatus(404)
 	example.get("/metrics", "Host: other.example.com").hasStatus(404)
 
-	// The API gets the user from the login service, and the path without its prefix.
+	// The API gets the user from the login service, and the path without its prefix. The login service gets the whole
+	// path, but not arbitrary headers of the client, such as X-Tenant.
 	example.checkShares("/api/users", map[string]int{"api-1": 3, "api-2": 1}, session)
 	example.get("/api/users", session, "X-User: root", "X-Tenant: acme").
 		reaches("api", "/users").
@@ -170,8 +177,8 @@ func TestMigrationFromTraefik(t *testing.T) {
 		t.Errorf("the login service received %d requests, want the burst of 10 and the one above the limit", got)
 	}
 
-	example.clock.Advance(2 * time.Second) // refills two tokens
-	example.get("/api/users").hasStatus(401)
+	example.clock.Advance(2 * time.Second)   // refills two tokens
+	example.get("/api/users").hasStatus(401) // no session
 	example.get("/api/users", session).hasStatus(200)
 }
 
@@ -185,6 +192,8 @@ func TestMigrationFromNginx(t *testing.T) {
 		example := newMigrationExample(t)
 		example.startNginx(documentedExample(t, "migrate/nginx.md", "Before", "nginx"))
 
+		// nginx redirects to add a missing slash, normalizes paths, and matches them case-sensitively. Its only server
+		// serves every host. It drops headers with underscores, and forwards a forged X-User.
 		example.get("/api/orders").hasStatus(301)
 		example.get("/internal").hasStatus(301)
 		example.get("//internal/users").hasStatus(403)
@@ -205,7 +214,7 @@ func TestMigrationFromNginx(t *testing.T) {
 
 		// A 400 is for a path that an upstream could read as another one, such as that of a protected route.
 		example.get("/api/orders").reaches("orders", "/v2")
-		example.get("/internal").hasStatus(403)
+		example.get("/internal").hasStatus(403) // only for 10.0.0.0/8
 		example.get("//internal/users").hasStatus(400)
 		example.get("/INTERNAL/users").hasStatus(400)
 		example.get("/login/").hasStatus(400)
@@ -267,7 +276,7 @@ func TestMigrationFromIngressNginx(t *testing.T) {
 	example := newMigrationExample(t)
 	example.startGateway("server:\n  port: 8080\n" + documentedExample(t, "migrate/ingress-nginx.md", "After", "yaml"))
 
-	example.get("/ordersX").hasStatus(404)
+	example.get("/ordersX").hasStatus(404) // /orders/* matches whole segments
 	example.send("POST", "/orders", 2*mebibyte+1).hasStatus(413)
 	example.get("/orders").reaches("orders", "/").upstreamGets("Host", "shop.example.com")
 	example.get("/orders/").reaches("orders", "/")

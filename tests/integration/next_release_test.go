@@ -82,8 +82,8 @@ func (n *nextRelease) names() []string {
 	return names
 }
 
-// During an upgrade, nodes of two releases are members of one cluster. They read each other's metadata and share their
-// breakers.
+// During an upgrade, nodes of two releases are members of one cluster. This release reads the metadata of the next one,
+// and each learns of the breaker that the other has opened.
 func TestNextReleaseJoinsThisOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork(t)
@@ -97,7 +97,7 @@ func TestNextReleaseJoinsThisOne(t *testing.T) {
 		// The next release is a bare memberlist, which joins the peer of this release.
 		conf := memberlist.DefaultLANConfig()
 		conf.Name = "next"
-		conf.Label = "test"
+		conf.Label = "test" // as in startPeer
 		conf.Transport = net.attach(address(2))
 		conf.Delegate = next
 		conf.Logger = log.New(io.Discard, "", 0)
@@ -113,6 +113,7 @@ func TestNextReleaseJoinsThisOne(t *testing.T) {
 		waitWithin(t, convergence, "both see two members", func() bool {
 			return this.Size() == 2 && len(next.names()) == 2
 		})
+		// Members are sorted by name, so "next" is first. The values are those of nextRelease.NodeMeta.
 		if got := this.Members()[0]; got.Name != "next" || got.Version != "v2" || !got.WithoutRedis {
 			t.Errorf("got %+v, want version v2 without Redis", got)
 		}
@@ -121,6 +122,7 @@ func TestNextReleaseJoinsThisOne(t *testing.T) {
 		openBreaker(nextBreakers, "b")
 		synctest.Wait()
 
+		// The list is sorted by backend: node-1, which is this release, has opened "a".
 		for name, group := range map[string]*breaker.Group{"this": thisBreakers, "the next": nextBreakers} {
 			if got := openedBy(group); !slices.Equal(got, []string{"node-1", "next"}) {
 				t.Errorf("%s release knows breakers that %q opened, want one of each", name, got)

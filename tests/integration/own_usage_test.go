@@ -44,6 +44,7 @@ func expectOwnUsage(t *testing.T, node *harness.Node, user string, requests int)
 	}
 }
 
+// Right after a request, /usage shows it on any node. The numbers of rounds and requests are arbitrary.
 func TestOwnUsageIsTheBillOnEveryNode(t *testing.T) {
 	t.Parallel()
 	run := func(t *testing.T, config harness.Config) {
@@ -58,9 +59,10 @@ func TestOwnUsageIsTheBillOnEveryNode(t *testing.T) {
 
 			expectOwnUsage(t, serving, "ann", 3*round)
 			expectOwnUsage(t, nodes[2], "ann", 3*round)
-			expectOwnUsage(t, nodes[2], fmt.Sprint("idle", round), 0)
+			expectOwnUsage(t, nodes[2], fmt.Sprint("idle", round), 0) // a new user, who only looks
 		}
 
+		// The bill agrees. Looking is free, so the idle users are not on it.
 		if got := listUsage(t, nodes[2], "top=all").String(); got != "ann 150" { // 50 rounds of 3
 			t.Errorf("billed %s, want ann 150", got)
 		}
@@ -84,7 +86,8 @@ func TestOwnUsageIsUnavailableWithoutRedis(t *testing.T) {
 	node := startNodeWithRedis(t, ownUsageConfig(relay.Addr))
 	sendRequests(t, node, 5, "ann", noPlan)
 
-	// The node shows no number that may be wrong, neither before nor after it has noticed the outage.
+	// The node shows no number that may be wrong, neither before nor after it has noticed the outage, and not even
+	// a 0 for a user whom it has never seen.
 	relay.Close()
 	getOwnUsage(t, node, "ann").CheckProblem(t, http.StatusServiceUnavailable, "usage-unavailable")
 	harness.WaitForLocalLimits(t, node)

@@ -21,7 +21,7 @@ const (
 	convergence      = 5 * time.Minute
 )
 
-// checkConvergence checks the times that several clusters have needed.
+// checkConvergence checks that all clusters but the slowest have needed at most [usualConvergence].
 func checkConvergence(t *testing.T, times []time.Duration) {
 	t.Helper()
 	slices.Sort(times)
@@ -68,8 +68,8 @@ func startPeers(t *testing.T, net *network, count int) (peers []*cluster.Peer) {
 	return peers
 }
 
-// Nine peers start in the worst order: each before the only peer in its join list. Gossip is random, so three clusters
-// are formed.
+// Nine peers start in the worst order: each before the only peer in its join list. They must still form one cluster.
+// Gossip is random, so the test runs three times, and one run may be slow.
 func TestPeersFormClusterInAnyOrder(t *testing.T) {
 	var times []time.Duration
 	for range 3 {
@@ -98,12 +98,13 @@ func TestClusterMergesAfterPartition(t *testing.T) {
 	checkConvergence(t, times)
 }
 
-// splitAndMerge cuts three of nine peers off for a time, and returns how long the cluster then needed to merge.
+// splitAndMerge cuts three of nine peers off for a time, and returns how long the cluster then needed to merge. It
+// checks that the cluster is still whole two minutes later.
 func splitAndMerge(t *testing.T, duration time.Duration) time.Duration {
 	net := newNetwork(t)
 	peers := startPeers(t, net, 9)
 	waitWithin(t, convergence, "every peer sees nine members", func() bool { return allSee(peers, 9) })
-	time.Sleep(time.Minute)
+	time.Sleep(time.Minute) // until the messages about joining have ended
 
 	net.Partition(map[string]int{address(1): 1, address(2): 1, address(3): 1})
 	time.Sleep(duration)
@@ -137,7 +138,8 @@ func TestClusterMergesWithoutSeed(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		net.Partition(map[string]int{address(3): 1}) // cuts the third peer off
+		// The third peer is cut off. Noticing that takes up to 12 s; the rest of the 30 s is slack.
+		net.Partition(map[string]int{address(3): 1})
 		waitWithin(t, 30*time.Second, "each sees only itself", func() bool { return allSee(pair, 1) })
 		time.Sleep(10 * time.Minute) // as long as a failed member counts as known (failedTTL)
 
@@ -158,11 +160,12 @@ func TestPeersNoticeLeave(t *testing.T) {
 			return allSee(others, 3) && leaver.Size() == 3
 		})
 
-		received := make(chan string, 2)
+		received := make(chan string, 2) // with room for the message that must not arrive
 		others[0].Handle("notes", func(message []byte) error {
 			received <- string(message)
 			return nil
 		})
+		// Handle also returns the function that sends on this topic.
 		send := leaver.Handle("notes", func([]byte) error { return nil })
 		send([]byte("the last"))
 

@@ -143,7 +143,7 @@ func TestTableOfPlansAndRoutes(t *testing.T) {
 	})
 }
 
-// Without Redis, the three nodes keep to the bounds in "Shares" of limiter/DESIGN.md.
+// Without Redis, each of the three nodes admits only its share of the numbers in [planTable], of 60 requests.
 func TestTableOfPlansAndRoutesWithoutRedis(t *testing.T) {
 	t.Parallel()
 	cluster := startPlanCluster(t)

@@ -19,6 +19,7 @@ func TestHAProxyLimitsUnfinishedRequestsPerClient(t *testing.T) {
 	testutil.RequireLinux(t, "several loopback addresses")
 	harness.Require(t, "limits per client in HAProxy", "haproxy")
 
+	// A stand-in for the gateway, which waits for the whole body.
 	var arrived atomic.Int32
 	gateway := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		arrived.Add(1)
@@ -39,6 +40,7 @@ func TestHAProxyLimitsUnfinishedRequestsPerClient(t *testing.T) {
 	}
 	testutil.Eventually(t, "both requests reach the gateway", func() bool { return arrived.Load() == 2 })
 
+	// That is the limit, so a third request from the same address is refused. Other addresses are still served.
 	client := http.Client{
 		Timeout:   testutil.Timeout,
 		Transport: &http.Transport{DialContext: attacker.DialContext, DisableKeepAlives: true},

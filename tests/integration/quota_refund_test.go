@@ -44,6 +44,7 @@ routes:
 			}
 			all.Wait()
 
+			// The failures must have left room for these requests, which alone are billed.
 			served := 0
 			for _, node := range nodes {
 				if node.Get("/up").Status == http.StatusOK {

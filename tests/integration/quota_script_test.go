@@ -112,7 +112,7 @@ func TestQuotaScriptRollsBackCalls(t *testing.T) {
 	server.Client.Set(t.Context(), keys[1], "written by somebody else", 0) // the script must replace it
 
 	// An ID is a time in microseconds. KeepFrom is the oldest call whose receipt the node may still need.
-	const ignored = -1
+	const ignored = -1 // the script returns nothing for a call that was rolled back before it arrived
 	calls := []struct {
 		name     string
 		receipt  string
@@ -133,6 +133,7 @@ func TestQuotaScriptRollsBackCalls(t *testing.T) {
 		{name: "a refund", receipt: `{"ID": 5, "KeepFrom": 5}`, report: -3, wantUsed: 11 - 3},
 		{name: "the refund again", receipt: `{"ID": 6, "KeepFrom": 5, "RollBack": [5]}`, report: -3, wantUsed: 11 - 3},
 
+		// Call 7 has not arrived, so its rollback refunds nothing. It leaves a tombstone, which makes Redis ignore it.
 		{name: "a rollback that overtakes its call", receipt: `{"ID": 8, "KeepFrom": 7, "RollBack": [7]}`, wantUsed: 8},
 		{name: "another call", receipt: `{"ID": 9, "KeepFrom": 9}`, need: 1, wantUsed: 9},
 		{name: "the overtaken call", receipt: `{"ID": 7, "KeepFrom": 7}`, need: 5, wantUsed: ignored},
@@ -159,6 +160,7 @@ func TestQuotaScriptRollsBackCalls(t *testing.T) {
 		}
 	}
 
+	// The last call came at 200 s, when all tombstones had expired, and its KeepFrom has released all older receipts.
 	if kept := server.Client.ZCard(t.Context(), keys[1]).Val(); kept != 1 {
 		t.Errorf("Redis keeps %d receipts and tombstones, want only the last receipt", kept)
 	}
@@ -202,6 +204,7 @@ func TestQuotaScriptIsAllOrNothing(t *testing.T) {
 			}
 
 			// The reply to the first call is lost, so the next ones roll it back and repeat its 4 tokens.
+			// Call 2 adds 1 new token, and call 3 adds 2 more.
 			if err := send(quotaReport{id: 1, tokens: 4}); err != nil {
 				t.Fatal(err)
 			}
@@ -225,6 +228,7 @@ func TestQuotaScriptIsAllOrNothing(t *testing.T) {
 		})
 	}
 
+	// The script uses each of these commands for call 2.
 	for _, command := range []string{"mget", "zscore", "zrange", "zremrangebyscore", "zadd", "expire", "set"} {
 		f(command, "[1]")    // the node has seen the refusal of call 2
 		f(command, "[1, 2]") // a proxy has hidden it
@@ -272,6 +276,7 @@ func TestAbortedQuotaScriptRollsNothingBack(t *testing.T) {
 		t.Error("the script has succeeded without SET, want an error")
 	}
 
+	// Call 3 repeats the rollback of call 1 and its 4 tokens for a. Those for b no longer matter.
 	err = send(quotaReport{id: 3, tokens: 4, rollBack: "[1]"}, quotaReport{id: 3, tokens: 3, rollBack: "[1]"})
 	if err != nil {
 		t.Fatal(err)

@@ -110,7 +110,9 @@ func TestClientLeavesFullRedisWhoseAddressHasMoved(t *testing.T) {
 			if moving.health.Recover(t.Context()) {
 				t.Fatal("a full Redis counts as available")
 			}
-			moving.writeOnEveryConn() // these connections are newer than the last attempt
+
+			// Fill the pool with connections to the old server that are newer than that attempt. They must go too.
+			moving.writeOnEveryConn()
 
 			moving.move()
 			if !moving.health.Recover(t.Context()) {
@@ -175,10 +177,10 @@ func TestClientKeepsConnectionsThatItCannotReplace(t *testing.T) {
 	moving.writeOnEveryConn() // fills the pool
 
 	// Redis is full for a moment, which would normally make the client replace its connections.
-	moving.old.Configure("requirepass", "new")
-	moving.old.Configure("maxmemory", "1")
+	moving.old.Configure("requirepass", "new") // open connections stay logged in
+	moving.old.Configure("maxmemory", "1")     // one byte
 	moving.openBreaker(moving.write)
-	moving.old.Configure("maxmemory", "0")
+	moving.old.Configure("maxmemory", "0") // no limit
 
 	if !moving.health.Recover(t.Context()) {
 		t.Errorf("the recovery has failed: %s", moving.health.Failure())

@@ -19,7 +19,7 @@ func TestChecksAreChargedOnceWhenRedisHangs(t *testing.T) {
 	checkOutage(t, rateLimiter, hang, bucket)
 }
 
-// Redis without its data, or with old data, learns from the node how many tokens are left.
+// A Redis that has lost its data learns from the node how many tokens are left.
 func TestFlushedRedisAllowsNoMoreRequests(t *testing.T) {
 	t.Parallel()
 	const burst = 20
@@ -66,6 +66,7 @@ func TestEvictionPolicyIsLoggedOnce(t *testing.T) {
 		return rateLimiter.log.Count(warning) > 0
 	})
 
+	// Another outage must not repeat the warning.
 	failAndRecover()
 	if got := rateLimiter.log.Count(warning); got != 1 {
 		t.Errorf("got %d warnings, want one:\n%s", got, rateLimiter.log.String())

@@ -135,7 +135,8 @@ func (c *redisCluster) startLimiter(t *testing.T) *testLimiter {
 	return rateLimiter
 }
 
-// The subtests run one after the other on the same Redis Cluster, because it takes seconds to form one.
+// Rate limits and lockouts work in a Redis Cluster, also while slots move or a master fails. The subtests run one after
+// the other on the same cluster, because it takes seconds to form one.
 func TestRedisCluster(t *testing.T) {
 	t.Parallel()
 	shards := startRedisCluster(t)
@@ -203,7 +204,7 @@ func testDenialIsChargedNowhere(t *testing.T, shards *redisCluster) {
 
 // The smaller of two buckets on different masters decides. The larger one is refunded for the denied requests.
 func testTwoLimitersAdmitExactly(t *testing.T, shards *redisCluster) {
-	const small, large, workers, each = 50, 1000, 8, 20
+	const small, large, workers, each = 50, 1000, 8, 20 // 160 requests, between the two bursts
 	limiters := []*testLimiter{shards.startLimiter(t), shards.startLimiter(t)}
 	buckets := []limiter.Bucket{
 		shards.bucketOn(0, hourly("small", small)),
@@ -301,6 +302,7 @@ func testSlotMoves(t *testing.T, shards *redisCluster) {
 	if passed != checks {
 		t.Errorf("%d of %d requests passed, want all", passed, checks)
 	}
+	// A check that was decided locally may not have been charged yet. None may be charged twice.
 	if charged < byRedis || charged > passed {
 		t.Errorf("%d requests were charged, want from %d (decided by Redis) to %d (all)", charged, byRedis, passed)
 	}
@@ -326,6 +328,7 @@ func testSlotIsHalfMoved(t *testing.T, shards *redisCluster) {
 		t.Errorf("of another caller's request, %d passed and Redis decided %d, want 1 and 1", allowed, byRedis)
 	}
 
+	// TRYAGAIN is the error of Redis for a slot that is half moved.
 	log := rateLimiter.log.String()
 	if strings.Contains(log, "redis unavailable") || strings.Count(log, "TRYAGAIN") != 1 {
 		t.Errorf("got the log %s, want one line about the key and none about an outage", log)
@@ -362,7 +365,7 @@ func testMasterIsKilled(t *testing.T, shards *redisCluster) {
 			// Three good probes in a row would end an outage (probesToClose). These reach only the healthy masters,
 			// so they must not.
 			returns := rateLimiter.Metrics().Sum("gateway_limiter_mode_switches_total", `to="redis"`)
-			probes := regexp.MustCompile(`cmdstat_incr:calls=\d+`)
+			probes := regexp.MustCompile(`cmdstat_incr:calls=\d+`) // a probe is an INCR
 			for range 3 {
 				before := probes.FindString(shards.servers[1].Info("commandstats"))
 				testutil.Eventually(t, "the limiter uses the other masters", func() bool {
@@ -373,19 +376,20 @@ func testMasterIsKilled(t *testing.T, shards *redisCluster) {
 				t.Error("the limiter used Redis again while a master was missing")
 			}
 
-			shards.do(replica, "cluster", "failover", "takeover")
+			shards.do(replica, "cluster", "failover", "takeover") // the replica replaces the dead master
 		},
 		servers: []*harness.Redis{shards.servers[replica], shards.servers[1]},
 	}, buckets...)
 }
 
-// Calls for all shards travel in one batch, such as the usage that a stopping node reports.
+// Calls for all shards travel in one batch, such as the usage that a stopping node reports. A dead master must fail
+// only its own calls.
 func TestFailedShardDoesNotFailOtherCalls(t *testing.T) {
 	t.Parallel()
 	requireRedisSetting(t, "Redis Cluster", "cluster-port")
 
 	servers := harness.StartRedisCluster(t, masters,
-		"--cluster-require-full-coverage", "no",
+		"--cluster-require-full-coverage", "no", // the other masters keep serving
 		"--cluster-node-timeout", "3000") // ms until the others give up on a master
 	healthy := servers[0]
 	servers[2].Stop()

@@ -9,7 +9,7 @@ import (
 )
 
 // A cluster loses Redis under load. No request fails, the nodes switch to local limits and back, and
-// clients get no more than the limit.
+// they admit only what is left of the limit. [checkGatewayOutage] has the numbers.
 func TestRateLimitSurvivesRedisOutage(t *testing.T) {
 	t.Parallel()
 	t.Run("Killed", func(t *testing.T) {
@@ -29,15 +29,17 @@ func TestRateLimitSurvivesRedisOutage(t *testing.T) {
 		harness.RequireRealRedis(t, "Redis out of memory")
 		redis := harness.StartRedis(t)
 		checkGatewayOutage(t, redis, longTimeout, outage{
-			begin: func() { redis.Configure("maxmemory", "1") },
-			end:   func() { redis.Configure("maxmemory", "0") },
+			begin: func() { redis.Configure("maxmemory", "1") }, // one byte, so Redis refuses writes
+			end:   func() { redis.Configure("maxmemory", "0") }, // no limit
 		})
 	})
 }
 
 // checkGatewayOutage takes two nodes through an outage of Redis. It counts what a limit of 40 requests admits before,
-// during and after the outage, while two clients keep another route busy. It checks that 10 pass before the outage, and
-// 20 to 30 during it. Afterwards, Redis must know of those.
+// during and after the outage, while two clients keep another route busy. It checks that:
+//   - all 10 requests before the outage pass, and all on the busy route,
+//   - during the outage, at most the remaining 30 pass, and at least 20, which is only slack,
+//   - afterwards, at most 40 minus those of the outage pass, plus one for each node's rounding.
 func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeoutMS int, fault outage) {
 	t.Helper()
 	const burst, load = 40, 150

@@ -79,9 +79,9 @@ routes:
 	// Revocations and API keys, and a forged entry, which the nodes delete.
 	revokeStolenToken(t, first)
 	addKey(t, first, `{"name": "shop"}`)
-	first.AdminRequest("GET", "/keys", "")
+	first.AdminRequest("GET", "/keys", "") // reads when the keys were last used
 	revocations := redis.Client.Keys(t.Context(), "*:map:revocations:*").Val()[0]
-	redis.Client.HSet(t.Context(), revocations, "", "1", "forged", "x") // the field "" is the digest
+	redis.Client.HSet(t.Context(), revocations, "", "1", "forged", "x") // a wrong digest in "" makes nodes read all
 
 	// A rate, a quota with its list of callers, and a concurrency limit.
 	first.Get("/a")
@@ -117,6 +117,7 @@ routes:
 	})
 	third.Stop()
 
+	// No right is superfluous: Redis has run each command that the rules allow with a plus.
 	for _, command := range captures(`\+(\S+)`, rights) {
 		if command == "script|load" {
 			continue // a node uses it only when it starts, and on a busy machine it gives up
@@ -126,6 +127,7 @@ routes:
 		})
 	}
 
+	// The rules allow only keys with this prefix.
 	for _, key := range redis.Client.Keys(t.Context(), "*").Val() {
 		if !strings.HasPrefix(key, "gateway:") {
 			t.Errorf("the key %q does not begin with the prefix", key)

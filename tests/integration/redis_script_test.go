@@ -306,10 +306,12 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 		argGroup{"RenewedAt": 0, "Leased": 0, "Unused": 0, "Missing": 0, "Extra": 0})}
 	const taken, microsUntilFull = 1, 2 // positions in the result
 
-	// The Lua of the embedded Redis reads an exponent only after a decimal point, and cannot read "inf".
+	// The Lua of the embedded Redis reads an exponent only after a decimal point, and cannot read "inf". The values
+	// with five numbers look like the record in the key for leases.
 	values := []string{aList, "x", "nan", "inf", "-inf", "1.0e300", "1.0e18", "-1.0e300", "1 1 1 1 1", "9e99 1 1 1 1"}
 	farFuture := []string{"inf", "1.0e300", "1.0e18"}
 
+	// Each key in turn gets each value. The first call may take the token, and the second never.
 	for _, key := range keys {
 		for _, value := range values {
 			t.Run(testutil.CaseName(key, value), func(t *testing.T) {
@@ -355,7 +357,7 @@ func TestSemaphoreAfterManipulation(t *testing.T) {
 	acquire := func(t *testing.T, permit string) result {
 		t.Helper()
 		const permits, maxQueue, ttlSeconds = 1, 5, 3 // the queue has room for both waiting requests
-		const held, released, renewed = 0, 0, 0
+		const held, released, renewed = 0, 0, 0       // the node reports no earlier permits
 
 		got := run(t, keys, []any{"node", permits, maxQueue, ttlSeconds, held, released, renewed, permit})
 		if len(got) != 4 {
@@ -365,11 +367,12 @@ func TestSemaphoreAfterManipulation(t *testing.T) {
 	}
 
 	for _, key := range keys {
-		for _, value := range []string{aList, "x"} {
+		for _, value := range []string{aList, "x"} { // both have the wrong type: the keys are sorted sets
 			t.Run(testutil.CaseName(key, value), func(t *testing.T) {
 				run.deleteAllData(t)
 				overwrite(t, server, key, value)
 
+				// Three requests of one node. A permit is named NODE:NUMBER.
 				got := []result{acquire(t, "node:0"), acquire(t, "node:1"), acquire(t, "node:2")}
 
 				want := []result{
