@@ -54,7 +54,7 @@ var (
 // capacity limits how much a backend can do. The zero value sets no limit.
 type capacity struct {
 	workers int // requests that it works on at once, including those that the gateway has given up
-	queue   int // requests that may wait for a worker. Further ones get a 503, for a tenth of their work.
+	queue   int // requests that may wait for a worker; 0: any. Further ones get a 503, for a tenth of their work.
 }
 
 // fault is a time in which some backends do not work as they should.

@@ -33,15 +33,15 @@ type row struct {
 	others []traffic // they are not counted
 	faults []fault
 
-	warmUp    time.Duration // 0: defaultWarmUp
+	warmUp    time.Duration // 0: defaultWarmUp, so a millisecond stands for none
 	length    time.Duration // 0: a minute
-	countFrom time.Duration
+	countFrom time.Duration // the result leaves out earlier requests
 }
 
 // setting changes the route.
 type setting func(*proxy.UpstreamConfig)
 
-// traffic is a group of clients that send requests at random times.
+// traffic is a group of clients that send requests at random times. The first request is sent at from.
 type traffic struct {
 	rate        float64 // requests per second; 0: 30
 	burst       int     // how many requests arrive together; 0: one
@@ -53,7 +53,7 @@ type traffic struct {
 	brokenShare float64       // of the requests go to one URL that responds with 502
 	patience    time.Duration // see request
 	nodes       []int         // see request
-	from, to    time.Duration
+	from, to    time.Duration // a to of a millisecond ends the traffic with the warm-up
 }
 
 // result describes the requests of the users.

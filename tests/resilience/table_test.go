@@ -256,7 +256,7 @@ func p2cRows(add table) {
 		"507":           errorReply(507),
 	} {
 		for pattern, stranger := range map[string]traffic{
-			"once":         {rate: 0.001, to: time.Millisecond},
+			"once":         {rate: 0.001, to: time.Millisecond}, // only the first request
 			"in a burst":   {rate: 100, to: second / 5},
 			"all the time": {rate: 50},
 		} {
@@ -494,6 +494,7 @@ func restartRows(add table) {
 	add("responses take 8 s, down for 2 s, one client with one URL, no keep-alive",
 		slowService(oneURL, withoutKeepAlive), noSlower)
 
+	// The backend is behind a proxy, which drops the requests in progress and then responds with 503.
 	behindProxy := append(downFor(time.Millisecond), fault{effect: responds(503), to: 2 * second})
 	add("responses take 8 s, 503 for 2 s", slowService(traffic{}, behindProxy), servedAsWithoutBreaker(0))
 
@@ -553,6 +554,7 @@ func overloadRows(add table) {
 	add("1.5 times the capacity, retries",
 		row{capacity: sheds, surge: surgeTo(150), length: 20 * second, route: retries()},
 		servedAtLeast(57), loadAtMost(127))
+	// Three backends with endless queues serve 25 requests a second each, and together get 55 + 95.
 	add("twice the capacity for 10 s, three queue, retries", row{
 		primaries: 3,
 		capacity:  capacity{workers: 1},
@@ -560,6 +562,7 @@ func overloadRows(add table) {
 		users:     traffic{rate: 55},
 		surge:     traffic{rate: 95, to: 10 * second},
 	}, servedAtLeast(52))
+	// The first backend can serve 33 requests a second, and its equal share would be 60.
 	add("one of three is small and sheds", row{
 		primaries: 3,
 		capacity:  capacity{workers: 4, queue: 4},
@@ -670,7 +673,7 @@ func strangerRows(add table) {
 		row{others: strangers(200, errorReply(503)), faults: onAll(flaky(503, 10)), route: retries()},
 		servedAtLeast(90), loadAtMost(108))
 
-	// This is a price: two thirds of the requests fail, and failure_ratio counts them.
+	// This is a price: the strangers' 60 of 90 requests a second fail. That is above a ratio of 0.3, and below 0.9.
 	ratio := func(value float64) row {
 		return row{
 			route:  []setting{func(c *proxy.UpstreamConfig) { c.Breaker.FailureRatio = value }},
@@ -704,6 +707,7 @@ func strangerRows(add table) {
 	frontend.users = traffic{rate: 10, addresses: 1}
 	add("a few strangers beside one frontend after an outage, failure_ratio", frontend, servedAtLeast(88))
 
+	// The row counts from 5 s after the outage, which is how long a breaker stays open.
 	add("1 stranger after a short outage", row{
 		users:     traffic{rate: 2, addresses: 3},
 		others:    []traffic{{rate: 100, addresses: 1, isOneURL: true, reply: errorReply(502)}},

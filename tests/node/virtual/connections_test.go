@@ -15,7 +15,7 @@ import (
 // and a stream must run to its end.
 func TestBusyClientsReconnectOnceAnHour(t *testing.T) {
 	t.Parallel()
-	const minutes = 150
+	const minutes = 150 // into the third hour
 	streamADotPerMinute := func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/stream" {
 			return
@@ -37,7 +37,7 @@ func TestBusyClientsReconnectOnceAnHour(t *testing.T) {
 		{name: "HTTP/2", protocol: overHTTP2, wantConns: 3},   // one for each hour that has begun
 		{name: "HTTP/1.1", protocol: overHTTP1, wantConns: 4}, // and one that the stream occupies
 		{name: "HTTP/2, unlimited", protocol: overHTTP2, server: unlimited, wantConns: 1},
-		{name: "HTTP/1.1, unlimited", protocol: overHTTP1, server: unlimited, wantConns: 2},
+		{name: "HTTP/1.1, unlimited", protocol: overHTTP1, server: unlimited, wantConns: 2}, // the stream has its own
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -52,7 +52,7 @@ routes: [{path: "/*", upstream: "${UPSTREAM}"}]`)
 					return node.connect(ctx, network, addr)
 				}
 				client := node.client(test.protocol)
-				client.Timeout = 0
+				client.Timeout = 0 // the client's usual timeout of an hour would end the stream
 				client.Transport.(*http.Transport).DialContext = countAndConnect
 				defer client.CloseIdleConnections()
 

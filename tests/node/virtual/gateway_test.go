@@ -44,7 +44,7 @@ type bubble struct {
 
 	// Set these before start.
 	redis      func() *redisclient.Client // nil: there is no Redis
-	members    int                        // 0: one
+	members    int                        // the number of nodes that each gateway believes in; 0: one
 	middleware middleware.Handlers
 
 	received atomic.Int64 // requests to the upstream
@@ -320,7 +320,7 @@ func (g *gateway) expectResponse(r *bufio.Reader, status int) *http.Response {
 	return resp
 }
 
-// expectLog expects a line that contains all parts.
+// expectLog checks that one line of the gateway's log, which includes the access log, contains all parts.
 func (g *gateway) expectLog(parts ...string) {
 	g.Helper()
 	synctest.Wait()

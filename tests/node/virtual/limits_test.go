@@ -101,7 +101,8 @@ type logins struct {
 	wantStatus int
 }
 
-// expect sends a password to one node after the other.
+// expect sends a password count times, to the three nodes in turn, and checks the status of each response. So a count
+// of 3 tries each node once.
 func (c loginCluster) expect(l logins) {
 	c[0].Helper()
 	for i := range l.count {
@@ -124,11 +125,11 @@ func TestLockoutAppliesOnAllNodes(t *testing.T) {
 		cluster.expect(logins{count: 3, password: "right", wantStatus: 429})
 		b.expectReceived(20 + 5) // none during the lockout
 
-		// An operator ends the lockout on one node.
+		// An operator ends the lockout on one node. Any refund of five or more clears all failures.
 		cluster[0].refund("login", "127.0.0.1", 1000)
 		time.Sleep(time.Second) // the other nodes read a lockout from Redis once a second
 		cluster.expect(logins{count: 3, password: "right", wantStatus: 200})
-		cluster.expect(logins{count: 1, password: "wrong", wantStatus: 401})
+		cluster.expect(logins{count: 1, password: "wrong", wantStatus: 401}) // is checked again, not refused
 	})
 }
 
@@ -145,6 +146,7 @@ func TestParallelFailedLoginsCauseLockout(t *testing.T) {
 		}
 		attackers.Wait()
 
+		// A lockout takes at least five failures. Afterwards, each node refuses even the right password.
 		if got := b.received.Load(); got < 5 || got > 10 {
 			b.Errorf("%d passwords were checked, want 5 to 10: at most twice the limit", got)
 		}
@@ -153,7 +155,8 @@ func TestParallelFailedLoginsCauseLockout(t *testing.T) {
 }
 
 // At most five passwords may be checked at a time, because all could be wrong. Further logins are queued, not rejected.
-// Each of the three nodes checks one at a time, so its 20 logins take 2 s, of the 10 s that a login may wait.
+// Each of the three nodes checks one at a time (5/3, rounded down), so its 20 logins take 2 s, of the 10 s that a login
+// may wait.
 func TestParallelLoginsWait(t *testing.T) {
 	t.Parallel()
 	inBubble(t, checkPassword, func(b *bubble) {
@@ -174,6 +177,7 @@ func TestParallelLoginsWait(t *testing.T) {
 	})
 }
 
+// A script is a call to Redis. An attacker who is locked out must not be able to put load on Redis.
 func TestLoginCostsOneScriptAndALockoutNone(t *testing.T) {
 	t.Parallel()
 	inBubble(t, checkPassword, func(b *bubble) {

@@ -37,6 +37,7 @@ func TestOverloadGuide(t *testing.T) {
 		if got.peakAPI > 16 || got.peakCheckout > 8 {
 			t.Errorf("got %+v, want the upstream to have at most 16 requests for /api and 8 for /checkout", got)
 		}
+		// Goodput counts the timely 200s of the last second. The upstream can serve 200, and 5 are slack.
 		if got.goodput < 195 || got.lostCheckout > 0 {
 			t.Errorf("got %+v, want a goodput of at least 195 of 200, and no lost checkout", got)
 		}
@@ -51,10 +52,11 @@ func TestOverloadGuide(t *testing.T) {
 	})
 
 	t.Run("many heavy callers", func(t *testing.T) {
-		expectProtection(t, floodCluster(t, recipe, 250))
+		expectProtection(t, floodCluster(t, recipe, 250)) // so many that none reaches its own limit
 	})
 
 	t.Run("no limits", func(t *testing.T) {
+		// The control: in the last second, the upstream's backlog is longer than the second that clients wait.
 		got := floodCluster(t, `routes: [{path: "/*", upstream: "${UPSTREAM}"}]`, 1)
 		if got.goodput > 0 || got.lostLight == 0 || got.lostCheckout == 0 {
 			t.Errorf("got %+v, want the flood to hurt everybody", got)
@@ -69,7 +71,7 @@ type floodResult struct {
 }
 
 // floodCluster sends floodRate requests a second to three nodes that share a Redis. Of every 20 requests, one is a
-// checkout, two are from light callers, and the others are from the heavy callers.
+// checkout, two are from light callers, and the others are from heavyCallers addresses. The flood lasts 3 s.
 func floodCluster(t *testing.T, routes string, heavyCallers int) floodResult {
 	t.Helper()
 	upstream := &workerPool{running: map[string]int{}, peak: map[string]int{}}

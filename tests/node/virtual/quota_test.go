@@ -24,6 +24,7 @@ func TestQuotaIsChargedIfAnEarlierAttemptWasSent(t *testing.T) {
 		paths []string
 	}{
 		{"a retry", `{attempts: 1}`, []string{"/crash"}},
+		// /first succeeds, and leaves a connection open. If that one breaks, a GET is sent again even without retries.
 		{"a request on a reused connection is sent again", `{attempts: 0}`, []string{"/first", "/crash"}},
 	}
 	for _, test := range tests {
@@ -31,7 +32,7 @@ func TestQuotaIsChargedIfAnEarlierAttemptWasSent(t *testing.T) {
 			var port io.Closer // of the upstream
 			upstream := func(_ http.ResponseWriter, r *http.Request) {
 				if r.URL.Path == "/crash" {
-					_ = port.Close()
+					_ = port.Close() // so the second attempt cannot connect
 					panic(http.ErrAbortHandler)
 				}
 			}
@@ -56,7 +57,8 @@ routes:
 	}
 }
 
-// All requests fail, some at an upstream that hangs, and the others while they wait in the gateway.
+// All requests fail, some at an upstream that hangs, and the others while they wait in the gateway. How many reach the
+// upstream does not matter, as long as there are both kinds.
 func TestQuotaChargesOnlyTheTimeoutsThatReachedTheUpstream(t *testing.T) {
 	t.Parallel()
 	const requests = 10
@@ -96,7 +98,7 @@ func TestQuotaChargesStaleResponse(t *testing.T) {
 	t.Parallel()
 	upstream := func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Cache-Control", "max-age=1, stale-if-error=600")
-		w.Header().Set("Connection", "close")
+		w.Header().Set("Connection", "close") // no open connection outlives the upstream's port
 	}
 	inBubble(t, upstream, func(b *bubble) {
 		node := b.start(`
@@ -114,10 +116,12 @@ routes:
 		node.get("/a")
 
 		node.expectLog(`"cache":"stale"`)
-		node.expectUsed("calls", everybody, 2)
+		node.expectUsed("calls", everybody, 2) // the first response, and the stale one
 	})
 }
 
+// That holds whether the node reports usage to Redis later (write-behind) or with each request (strict). The long
+// timeout_ms plays no part.
 func TestQuotaBillsNothingThatARateRejects(t *testing.T) {
 	t.Parallel()
 	for name, quota := range map[string]string{
@@ -151,13 +155,14 @@ routes:
 				if got := redis.Scripts() - before; got != 0 {
 					b.Errorf("the rejected requests have cost %d scripts, want none", got)
 				}
-				node.expectUsed("calls", "ann", 5)
+				node.expectUsed("calls", "ann", 5) // of 36 requests
 			})
 		})
 	}
 }
 
-// The second node learns only from Redis that the quota is used up, after it has checked the rate.
+// The second node learns only from Redis that the quota is used up, after it has checked the rate. The long
+// timeout_ms plays no part.
 func TestRateIsNotChargedForWhatAQuotaRejects(t *testing.T) {
 	t.Parallel()
 	for name, rate := range map[string]string{
@@ -186,7 +191,7 @@ routes:
 					}
 				}
 
-				// Ten other teams send one request each.
+				// Ten other teams send one request each. Only 8 pass, or fewer if Ann's rejections were charged.
 				for team := range 10 {
 					nodes[team%2].get("/a", "X-Team", strconv.Itoa(team))
 				}
@@ -219,7 +224,7 @@ routes:
 		informed.get("/a", "X-Team", "ann")
 		time.Sleep(2 * time.Second) // longer than the second for which a node trusts that a quota is used up
 
-		// Both nodes reject her at once.
+		// Both nodes reject her at once. Each is asked twice: the second time, it must reserve nothing.
 		for _, node := range []*gateway{informed, uninformed, informed, uninformed} {
 			if got := node.get("/a", "X-Team", "ann"); got != http.StatusTooManyRequests {
 				b.Errorf("Ann got status %d, want 429", got)
@@ -268,7 +273,8 @@ routes:
 		b.must(leaving.Close())
 		node.expectResponse(staying, http.StatusOK)
 
-		// The next request gets its token: after one minute more, not after two, and not at once.
+		// That took a minute. The next request gets the token of the one that left, after one minute more. Without a
+		// refund it would wait for two, and after a double refund not at all.
 		node.get("/a", "X-Team", "ann")
 		if took := time.Since(start).Round(time.Second); took != 2*time.Minute {
 			b.Errorf("the requests took %s, want two minutes", took)
@@ -278,7 +284,7 @@ routes:
 }
 
 // After the first request, the node decides about a quota of a million or more alone. The strict rate always needs
-// Redis.
+// Redis, and the one limit_source in the log must say so. The long timeout_ms plays no part.
 func TestLogSaysThatRedisWasCalledForARateBesideAQuota(t *testing.T) {
 	t.Parallel()
 	inBubble(t, respondOK, func(b *bubble) {
@@ -332,8 +338,8 @@ func TestStreamThatOutlastsTheExportIsBilledInTheNextPeriod(t *testing.T) {
 		costFrom  string
 		wantTotal int
 	}{
-		{"bytes", len(firstEvent + lastEvent)},
-		{"ms", int(streamTime.Milliseconds())},
+		{"bytes", len(firstEvent + lastEvent)}, // of the response body
+		{"ms", int(streamTime.Milliseconds())}, // the duration of the response
 		{"header:X-Cost", 700},
 		{"json:usage.total_tokens", 700},
 		{"llm_tokens", 700},
@@ -351,9 +357,10 @@ routes:
     rate_limit: {name: calls, key_by: global, quota: unlimited, per: month, cost: 10,
                  cost_from: "` + test.costFrom + `"}
 `)
+				// As a real node does when it loads a quota, begin to watch for lost usage.
 				node.limits.Retain(node.pipeline.Snapshot().Limits)
 
-				// The stream begins in January.
+				// The stream begins in January. Until its real cost is known, it counts as the configured 10.
 				_, r := node.dial("POST /a HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n")
 				go io.Copy(io.Discard, r)
 

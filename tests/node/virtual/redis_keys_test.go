@@ -17,6 +17,10 @@ import (
 
 // Nodes of different releases share these keys, and a renamed key resets its limit for every caller. So the names must
 // not change, except together with the encoding of their values. The clock of the fake Redis shows 2027-01-15.
+//
+// In each case, the user ann sends three requests from 127.0.0.1. A key is {LIMIT:CALLER}, for a quota with its period,
+// and a colon within LIMIT is written %3A. A rate has a second key for the tokens that nodes have leased, and a quota
+// one for the receipts of each node.
 func TestNamesOfLimitKeysInRedis(t *testing.T) {
 	t.Parallel()
 	const (
@@ -64,6 +68,7 @@ routes:
 			},
 		},
 		{
+			// A quota keeps its refunds in its count, so cost_from adds no key.
 			name: "refunds",
 			config: `
 routes:
@@ -90,6 +95,7 @@ routes:
 			wantKeys: []string{"rate:{route%3Aorders|ip/hour:127.0.0.1}720000"}, // a token takes 720,000 ms
 		},
 		{
+			// The request lacks X-No, so that limit counts by address, under a name that begins with "ip:".
 			name: "callers",
 			config: `
 routes:
@@ -125,6 +131,7 @@ routes:
 			},
 		},
 		{
+			// Its methods, hosts and paths stand for the name, each sorted, and the hosts in lower case.
 			name: "route without a name",
 			config: `
 routes:
@@ -135,6 +142,7 @@ routes:
 			},
 		},
 		{
+			// The hash stands for the condition on the query, which tells the second route from the first.
 			name: "variant without a name",
 			config: `
 routes:
@@ -146,6 +154,7 @@ routes:
 			},
 		},
 		{
+			// The key of a quota lacks the plan's name, so that the usage survives a change of the plan.
 			name: "global limit and plan",
 			config: `
 global_rate_limit: {quota: 9, per: month}
@@ -162,6 +171,7 @@ routes: [{path: /a}]`,
 		},
 	}
 
+	// The delay makes requests queue for a permit, and the 403 is a failed login. The other cases need neither.
 	refuseSlowly := func(w http.ResponseWriter, _ *http.Request) {
 		time.Sleep(100 * time.Millisecond)
 		w.WriteHeader(http.StatusForbidden)
@@ -176,7 +186,7 @@ defaults: {upstream: "${UPSTREAM}", auth_required: true}
 ` + test.config)
 				time.Sleep(time.Second)
 				token := harness.SignToken(b, "HS256", harness.Secret, map[string]any{
-					"iss":  "api-gateway",
+					"iss":  "api-gateway", // the default issuer
 					"sub":  "ann",
 					"team": "red",
 					"exp":  time.Now().Add(time.Hour).Unix(),
@@ -223,6 +233,8 @@ func (b *bubble) watchLimitKeys(redis *fakeredis.Server) []string {
 	return slices.Compact(keys)
 }
 
+// The name of a quota selects its count in Redis. Each step starts a node with one name, sends one request, and checks
+// the usage that this node sees.
 func TestRenamingAQuotaBackRestoresItsCount(t *testing.T) {
 	t.Parallel()
 	inBubble(t, respondOK, func(b *bubble) {

@@ -40,7 +40,7 @@ func TestUnreadUploadDoesNotCloseItsConnectionSilently(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			inBubble(t, respondOK, func(b *bubble) {
 				b.middleware = middleware.Handlers{"late": func(c fiber.Ctx) error {
-					time.Sleep(400 * time.Millisecond)
+					time.Sleep(400 * time.Millisecond) // longer than read_timeout_ms
 					return test.respond(c.Status(403))
 				}}
 				node := b.start(`
@@ -93,7 +93,7 @@ routes:
 		}
 		node.expectLog("stopped reading the request")
 
-		// The only connection is free again, and the breaker is still closed.
+		// The only connection is free again, and the breaker, which one failure would open, is still closed.
 		if status := node.send("POST", "/x", "small"); status != 200 {
 			b.Errorf("the next request got status %d, want 200", status)
 		}
@@ -114,6 +114,7 @@ func TestUpstreamMayPauseInAnAcceptedUpload(t *testing.T) {
 		node := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", timeout_ms: 1000}]`)
 
 		began := time.Now()
+		// The upload is too large for the buffers in between, so it stalls for the 3 s of the pause.
 		status := node.send("POST", "/x", strings.Repeat("x", 1_000_000))
 
 		took := time.Since(began)

@@ -10,17 +10,17 @@ import (
 )
 
 // A strict limit asks Redis about each request. That is the default below 20 requests a second, and for quotas below a
-// million.
+// million. Otherwise, the node decides alone: with leased tokens for a rate, and by reporting later for a quota.
 func TestSmallLimitsAreStrictByDefault(t *testing.T) {
 	t.Parallel()
 	tests := []struct{ limit, wantSource string }{
 		{`{rps: 19}`, "redis"},
-		{`{rps: 19, burst: 1000}`, "redis"},
+		{`{rps: 19, burst: 1000}`, "redis"}, // the burst does not matter
 		{`{rps: 19, strict: false}`, "lease"},
 		{`{rps: 20}`, "lease"},
 		{`{rps: 20, strict: true}`, "redis"},
 		{`{rate: 1199, per: minute}`, "redis"},
-		{`{rate: 1200, per: minute}`, "lease"},
+		{`{rate: 1200, per: minute}`, "lease"}, // 20 a second
 		{`{quota: 999999, per: day}`, "redis"},
 		{`{quota: 999999, per: day, strict: false}`, "write_behind"},
 		{`{quota: 1000000, per: day}`, "write_behind"},
@@ -58,7 +58,8 @@ func TestRefusedFloodCostsFewScripts(t *testing.T) {
 		refusingLimit  string
 		wantMaxScripts int
 	}{
-		// The flood lasts 100 ms, and a node remembers a used-up rate or quota for a second. So a few scripts do.
+		// The flood lasts 100 ms, and a node remembers a used-up rate or quota for a second. So a few scripts do,
+		// and 10 is a round bound for that.
 		{`{rate: 1, per: day}`, 10},
 		{`{quota: 1, per: day}`, 10},
 		// A node remembers a full concurrency limit for only 15 ms, so 7 requests get further. Each takes 6 scripts:
@@ -90,7 +91,7 @@ routes:
 				if got := redis.Scripts() - before; got > test.wantMaxScripts {
 					b.Errorf("%d refused requests cost %d scripts, want at most %d", requests, got, test.wantMaxScripts)
 				}
-				node.expectResponse(first, http.StatusOK)
+				node.expectResponse(first, http.StatusOK) // the flood has not harmed the admitted request
 			})
 		})
 	}
@@ -124,6 +125,7 @@ routes:
 	})
 }
 
+// A shadow limit only reports what it would reject. The rate of 10 is a real limit beside it, which admits all three.
 func TestFullShadowConcurrencyLimitRejectsNothing(t *testing.T) {
 	t.Parallel()
 

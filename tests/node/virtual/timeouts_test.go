@@ -98,7 +98,7 @@ func trickle(conn io.Writer, text string) {
 	}
 }
 
-// Otherwise, a few clients could occupy all permits of max_in_flight.
+// read_timeout_ms applies to HTTP/2 too. Otherwise, a few clients could occupy all permits of max_in_flight.
 func TestHTTP2BodyThatNeverArrivesTimesOut(t *testing.T) {
 	t.Parallel()
 	inBubble(t, respondOK, func(b *bubble) {
@@ -109,7 +109,7 @@ routes: [{path: /x, upstream: "${UPSTREAM}"}]
 		silentBody, writer := io.Pipe()
 		defer writer.Close()
 		req, _ := http.NewRequestWithContext(b.Context(), http.MethodPost, "http://a/x", silentBody)
-		req.ContentLength = 5
+		req.ContentLength = 5 // announces a body, of which no byte is ever written
 
 		began := time.Now()
 		resp, err := node.client(overHTTP2).Do(req)
@@ -169,7 +169,7 @@ routes: [{path: /x, upstream: "${UPSTREAM}", stream_requests: true, timeout_ms: 
 		inBubble(t, echoWebSocket, func(b *bubble) {
 			node := b.start(config)
 
-			node.useWebSocket()
+			node.useWebSocket() // fails the test unless it works for 2 s, ten times the timeouts
 		})
 	})
 }
@@ -194,6 +194,7 @@ func TestIdleStreamsAreClosed(t *testing.T) {
 			b.Helper()
 			began := time.Now()
 			text, err := io.ReadAll(r)
+			// The end is due after idle_timeout_ms. Allowing twice that is slack.
 			if took := time.Since(began); took < shortTimeout || took > 2*shortTimeout {
 				b.Errorf("the end came after %s, want one to two times idle_timeout_ms", took)
 			}
@@ -206,7 +207,7 @@ func TestIdleStreamsAreClosed(t *testing.T) {
 		if got != "data: once\n\n" || !errors.Is(err, io.ErrUnexpectedEOF) {
 			b.Errorf("the stream has %q and %v, want one event and an unexpected EOF", got, err)
 		}
-		// The event has 12 bytes.
+		// The log says that it was cut short, after the 12 bytes of that event.
 		node.expectLog("incomplete message from the upstream", `"bytes_out":12`)
 
 		// A WebSocket lives while it is used, and is closed afterwards.
@@ -236,6 +237,7 @@ routes:
     middleware: [next]
     rate_limit: {key_by: "header:X-Key", rps: 2, burst: 1, wait_ms: 5000}
 `)
+		// Neither request has an X-Key, so both count for their address.
 		node.get("/x") // takes the burst, so the next request waits for 500 ms
 
 		// The last byte of the body comes later than timeout_ms.
@@ -270,6 +272,7 @@ routes: [{path: /x, upstream: "${UPSTREAM}"}]
 		b.must(err)
 		time.Sleep(300 * time.Millisecond)
 
+		// The connection has no buffer, so the unread rest of the 103 was never delivered.
 		rest, _ := io.ReadAll(conn)
 		if string(first) != want || len(rest) > 0 {
 			b.Errorf("got %q and then %q, want %q and nothing more", first, rest, want)
@@ -411,10 +414,10 @@ func TestAccessLogNamesTheShutdownThatEndsAResponse(t *testing.T) {
 		<-r.Context().Done()
 	}
 	queries := []string{
-		"Content-Type=text/event-stream&Send",
-		"Send",
-		"Content-Length=100000&Send",
-		"Content-Length=100000",
+		"Content-Type=text/event-stream&Send", // an event stream
+		"Send",                                // a chunked body
+		"Content-Length=100000&Send",          // a body of known length that has begun
+		"Content-Length=100000",               // one that has not
 	}
 	inBubble(t, upstream, func(b *bubble) {
 		node := b.start(`
@@ -469,6 +472,7 @@ func TestDrainingNodeAcceptsWebSocket(t *testing.T) {
 		if resp.Close || resp.Header.Get("Connection") != "Upgrade" {
 			b.Errorf("got the headers %v and close=%t, want only Connection: Upgrade", resp.Header, resp.Close)
 		}
+		// The WebSocket also carries data.
 		if _, err := io.ReadFull(r, make([]byte, len("hello"))); err != nil {
 			b.Errorf("the upstream's greeting has not arrived: %v", err)
 		}

@@ -64,13 +64,14 @@ func breakOffAfter(begin http.HandlerFunc) http.HandlerFunc {
 // prompt is a request to a language model, and what it must cost.
 type prompt struct {
 	name     string
-	bytes    int
+	bytes    int      // of the request body
 	headers  []string // of the request
 	provider http.HandlerFunc
 	wantCost int
 }
 
-// expectCosts sends each prompt through a new gateway with [tokenBudget], and checks what is billed.
+// expectCosts sends each prompt through a new gateway with [tokenBudget], and checks that exactly wantCost is billed.
+// The configured cost is 100, and timeout_ms is 1000.
 func expectCosts(t *testing.T, prompts []prompt) {
 	for _, prompt := range prompts {
 		t.Run(prompt.name, func(t *testing.T) {
@@ -98,7 +99,7 @@ func TestTokensWithoutUsageAreEstimated(t *testing.T) {
 			name:     "stream without usage",
 			bytes:    40,
 			provider: streamOf(strings.Repeat(openAIChunk, 1000), openAIDone),
-			wantCost: 100 + 1000,
+			wantCost: 100 + 1000, // [DONE] is not JSON
 		},
 		{name: "long prompt", bytes: 2000, provider: streamOf(openAIChunk), wantCost: 2000/4 + 1},
 		{
@@ -112,19 +113,19 @@ func TestTokensWithoutUsageAreEstimated(t *testing.T) {
 			bytes:    2000,
 			headers:  []string{"Content-Encoding", "gzip"},
 			provider: streamOf(openAIChunk),
-			wantCost: 2000/4 + 1,
+			wantCost: 2000/4 + 1, // the bytes count as they were sent
 		},
 		{
 			name:     "comments and text",
 			bytes:    40,
 			provider: streamOf(": keep-alive\n\n", "data: text\n\n", "data:\n\n", openAIChunk),
-			wantCost: 100 + 1,
+			wantCost: 100 + 1, // only the last event is JSON
 		},
 		{
 			name:     "NDJSON",
 			bytes:    2000,
 			provider: respondWith("application/x-ndjson", strings.Repeat(`{"a":{"b":[{}]}}`+"\n", 7)),
-			wantCost: 2000/4 + 7,
+			wantCost: 2000/4 + 7, // each line is an event
 		},
 		{
 			name:     "reported usage needs no estimate",
@@ -162,7 +163,7 @@ func TestTokensOfAnIncompleteResponseAreEstimated(t *testing.T) {
 			name:     "broken stream with more usage",
 			bytes:    2000,
 			provider: breakOffAfter(threeEventsWith700Tokens),
-			wantCost: 700,
+			wantCost: 700, // more than the estimate of 2000/4 + 3
 		},
 	})
 }
@@ -180,7 +181,7 @@ func TestStreamWithAnErrorAndNoContentIsFree(t *testing.T) {
 	expectCosts(t, []prompt{
 		{
 			name:     "only an error",
-			bytes:    400_000,
+			bytes:    400_000, // neither the size nor the encoding of the prompt matters
 			headers:  []string{"Content-Encoding", "gzip"},
 			provider: streamOf(overloaded),
 			wantCost: 0,
@@ -194,6 +195,7 @@ func TestStreamWithAnErrorAndNoContentIsFree(t *testing.T) {
 			provider: respondWith("application/x-ndjson", `{"error":"out of memory"}`+"\n"),
 			wantCost: 0,
 		},
+		// Events that only announce content are no content, like those in responseCreated and messageStart.
 		{name: "error in an empty block", bytes: 2000, provider: streamOf(emptyBlock, overloaded), wantCost: 0},
 		{name: "error in an empty item", bytes: 2000, provider: streamOf(emptyItem, responseFailed), wantCost: 0},
 		{name: "error after the role", bytes: 2000, provider: streamOf(onlyRole, openAIError), wantCost: 0},
@@ -218,7 +220,7 @@ func TestStreamWithContentIsBilledDespiteAnError(t *testing.T) {
 			name:     "error after content and usage",
 			bytes:    4000,
 			provider: streamOf(messageStart, messageDelta, overloaded), // messageStart has two events
-			wantCost: 4000/4 + 4,
+			wantCost: 4000/4 + 4,                                       // more than the 700 that messageStart reports
 		},
 		{
 			name:     "content after an error",
@@ -236,9 +238,10 @@ func TestStreamWithContentIsBilledDespiteAnError(t *testing.T) {
 			name:     "error after unknown text",
 			bytes:    2000,
 			provider: streamOf("data: Hi\n\n", openAIError),
-			wantCost: 2000/4 + 1,
+			wantCost: 2000/4 + 1, // the text is content, but only the error is a JSON event
 		},
 		{
+			// This event and that of the next case only look like errors.
 			name:     "error that a model has written",
 			bytes:    2000,
 			provider: streamOf(`data: {"text":"{\"error\":{}}"}` + "\n\n"),
@@ -263,7 +266,7 @@ func TestRetriedPromptCostsItsReportedUsage(t *testing.T) {
 		if attempts.Add(1) == 1 {
 			w.WriteHeader(http.StatusServiceUnavailable)
 			_ = http.NewResponseController(w).Flush()
-			<-r.Context().Done()
+			<-r.Context().Done() // the body of the 503 never ends
 			return
 		}
 		fmt.Fprint(w, `{"usage":{"total_tokens":7}}`)
@@ -281,7 +284,7 @@ routes:
 		node.send(http.MethodPost, "/a", strings.Repeat("a", 2000))
 
 		node.expectLog(`"tries":2`)
-		node.expectUsed("tokens", everybody, 7)
+		node.expectUsed("tokens", everybody, 7) // not the estimate of 2000/4
 	})
 }
 
@@ -306,9 +309,9 @@ routes:
 		const header = "POST /a HTTP/1.1\r\nHost: a\r\nContent-Encoding: gzip\r\nContent-Length: 800\r\n\r\n"
 		conn, _ := node.dial(header + strings.Repeat("a", 800))
 		b.must(conn.Close())
-		time.Sleep(time.Minute)
+		time.Sleep(time.Minute) // ample time to notice that, and less than timeout_ms
 
-		node.expectLog(`"status":499`)
+		node.expectLog(`"status":499`)              // the client has left
 		node.expectUsed("tokens", everybody, 800/4) // a token for 4 bytes
 	})
 }
@@ -332,7 +335,7 @@ func TestWebSocketIsBilledByWhatItsClientHasSent(t *testing.T) {
 
 		fmt.Fprint(conn, strings.Repeat("a", 2000))
 		b.must(conn.Close())
-		time.Sleep(time.Minute)
+		time.Sleep(time.Minute) // ample time for the WebSocket to end and be billed
 
 		node.expectUsed("tokens", everybody, 2000/4) // a token for 4 bytes
 	})

@@ -32,7 +32,8 @@ func TestMain(m *testing.M) {
 }
 
 // BenchmarkAccuracy runs each scenario and each experiment on a new cluster, and fails if a metric is out of its
-// bounds. With -short it only shows that the benchmark works.
+// bounds. With -short it only shows that the benchmark works. Each scenario and experiment has its own bounds, and
+// report.add is what fails the benchmark.
 func BenchmarkAccuracy(b *testing.B) {
 	harness.Require(b, "accuracy of rate limits", "redis-server")
 	list := scenarios()
@@ -62,6 +63,7 @@ func BenchmarkAccuracy(b *testing.B) {
 }
 
 // add measures a scenario and adds its metrics. It measures again while the machine is too busy for a valid result.
+// Except with -short, it fails the benchmark if a metric is missed or stays invalid.
 func (t *table) add(b *testing.B, name string, measure func(*testing.B) []row) {
 	var rows []row
 	for i := range *attempts {

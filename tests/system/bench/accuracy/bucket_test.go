@@ -109,6 +109,7 @@ func (s series) times() []time.Duration {
 	return times
 }
 
+// The bucket begins full. Its rate is in tokens a second, and a request costs one unless the limit says otherwise.
 func TestExactBucketAdmitsBurstAndRefill(t *testing.T) {
 	tests := []struct {
 		name  string
@@ -174,7 +175,8 @@ func TestExactBucketAdmitsBurstAndRefill(t *testing.T) {
 	}
 }
 
-// The excess is the number of requests in a window, less what the rate allows in it.
+// The excess is the number of requests in a window, less what the rate allows in it. It is never below 0, so a second
+// with at most 100 requests has none.
 func TestExcessIsFoundInTheBusiestSecondAndTheBusiestWindow(t *testing.T) {
 	const rate = 100 // a second, so 0.1 in a millisecond
 	tests := []struct {
@@ -238,6 +240,7 @@ func TestExactBucketExceedsTheRateOnlyByItsBurst(t *testing.T) {
 		}
 	}
 
+	// Overload drains the bucket until less than one token is left, so the excess is within 1 of the burst.
 	if got := excessOfAnyWindow(admitted, rate); got < burst-1 || got > burst+.001 { // .001 is for rounding
 		t.Errorf("a window has %v beyond the rate, want the burst of %d", got, burst)
 	}
@@ -257,6 +260,6 @@ func TestBetweenIncludesTheStartButNotTheEnd(t *testing.T) {
 	}
 	f(0, 10*time.Second, times)
 	f(3*time.Second, 5*time.Second, []time.Duration{3 * time.Second, 4 * time.Second})
-	f(5*time.Second, 3*time.Second, nil)
+	f(5*time.Second, 3*time.Second, nil) // the end is before the start
 	f(time.Minute, time.Hour, nil)
 }

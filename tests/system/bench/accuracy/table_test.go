@@ -201,6 +201,7 @@ func TestVerdictComparesAdmissionsWithTheirBounds(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			run := fiveSeconds(admitted(test.bounds))
+			// Only the number of admissions matters, as long as they end within the 5 s.
 			run.admitted = series{count: test.admissions, gap: time.Millisecond / 2}.times()
 			run.lateTimers = test.lateTimers
 
@@ -209,6 +210,7 @@ func TestVerdictComparesAdmissionsWithTheirBounds(t *testing.T) {
 	}
 }
 
+// A metric returns NaN if the run could not measure it. That is no miss, although NaN is outside of the bounds.
 func TestMetricThatCannotBeMeasuredIsInvalid(t *testing.T) {
 	run := fiveSeconds(bound{
 		metric:  "x",
@@ -248,7 +250,7 @@ func TestNoWindowMayExceedBurstAndRate(t *testing.T) {
 			name: "a pause does not enlarge the burst",
 			answered: append(
 				series{count: 3000, gap: time.Millisecond}.times(),
-				series{count: 1002, from: 4 * second}.times()...,
+				series{count: 1002, from: 4 * second}.times()..., // a second after the last one, and 2 too many
 			),
 			want: missed,
 		},
@@ -268,7 +270,7 @@ func TestNoWindowMayExceedBurstAndRate(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			run := fiveSeconds(anyWindow(atMost(1))) // the excess over the rate may be one burst
-			run.results[0] = nil
+			run.results[0] = nil                     // the case's requests replace the 5,001
 			for _, at := range test.answered {
 				sent := run.start.Add(at - test.took)
 				run.results[0] = append(run.results[0], harness.Result{Sent: sent, Took: test.took, Status: 200})
@@ -355,6 +357,7 @@ func TestExcessWhenUpNeedsEveryNode(t *testing.T) {
 	}{
 		{name: "every node returns", atReturn: []int{0, 1, 0}, atEnd: []int{1, 2, 3}, want: holds},
 		{name: "the second node does not", atReturn: []int{0, 1, 0}, atEnd: []int{3, 1, 1}, want: invalid},
+		// A limiter that is measured for comparison has no gateways, so none can be missing.
 		{name: "another design has no nodes", want: holds},
 	}
 	for _, test := range tests {

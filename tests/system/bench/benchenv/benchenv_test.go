@@ -17,6 +17,7 @@ func TestProxyReportsCPUTimeAndMemoryOfItsProcess(t *testing.T) {
 	node := harness.StartProcess(t, harness.Config{Sections: "routes: []"}.YAML())
 	proxy := &Proxy{tb: t, Process: node.Process}
 
+	// Starting the node has taken some CPU time.
 	if used := proxy.CPU(); used <= 0 {
 		t.Errorf("got a CPU time of %s, want more than 0", used)
 	}
@@ -44,8 +45,8 @@ routes:
 	before := cluster.Addrs()
 
 	cluster.RestartNode(1)
-	cluster.StartNode(2) // the third node, which was configured but has not run yet
-	cluster.WaitUntilHealthy()
+	cluster.StartNode(2)       // the third node, which was configured but has not run yet
+	cluster.WaitUntilHealthy() // fails the test unless each node sees all three, and uses Redis
 
 	after := cluster.Addrs()
 	if len(after) != 3 {
@@ -74,7 +75,7 @@ func TestConfigWithEverythingOnIsValid(t *testing.T) {
 			generated := env.EverythingOn(test.routes, test.userLimit)
 			generated.Port = 1000
 			generated.AdminPort = 1001
-			generated.NoClusterKey = true
+			generated.NoClusterKey = true // as in the benchmarks
 
 			parsed, err := config.Parse([]byte(generated.YAML()), os.LookupEnv)
 			if err != nil {

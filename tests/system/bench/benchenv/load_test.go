@@ -48,6 +48,7 @@ func TestLoadSendsAllRequestsToTheirServers(t *testing.T) {
 				Addrs:    []string{firstAddr, secondAddr},
 				Requests: 300,
 				Rate:     rate,
+				// The path is the index of the server, so the first one can tell if it gets the other's request.
 				Request: func(server int) []byte {
 					return fmt.Appendf(nil, "GET /%d HTTP/1.1\r\nHost: a\r\n\r\n", server)
 				},
@@ -60,6 +61,8 @@ func TestLoadSendsAllRequestsToTheirServers(t *testing.T) {
 			if got.Requests != 300 {
 				t.Errorf("got %d responses, want 300", got.Requests)
 			}
+			// The first request is due at once, which makes 300 requests 0.3 % too fast. The rest of the 2 % is slack.
+			// There is no lower bound, because a busy machine may be slower.
 			if rate > 0 && got.PerSecond > 1.02*rate {
 				t.Errorf("got %.0f requests per second, want at most 2 %% more than %.0f", got.PerSecond, rate)
 			}
@@ -98,6 +101,7 @@ func TestLatencyIncludesTheWaitForAConnection(t *testing.T) {
 	// stall. Measured from then, they would take almost no time, and so would the median.
 	got := Load{Addrs: []string{addr}, Requests: 2 * connections, Rate: 1e6, Request: getRoot}.Run(t)
 
+	// The median should be the whole stall. Half of it is slack, and still far from no time.
 	if got.P50 < stall/2 {
 		t.Errorf("half of the requests took at most %s although all had to wait for %s", got.P50, stall)
 	}
