@@ -20,14 +20,16 @@ var (
 
 const maxFaults = 4 // at the same time
 
-// Under a random schedule of faults, repairs and changes, the cluster keeps the rules of the package comment. The
-// checkers judge each event as it is recorded, and settle checks the final state.
+// Under a random schedule of faults, repairs and changes, the cluster keeps the rules in doc.go: it loses no
+// acknowledged change while a copy survives, and admits no more than the limits allow. The checkers judge each event as
+// it is recorded, and settle checks the final state.
 func TestRandomFaults(t *testing.T) {
 	t.Parallel()
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			c := startCluster(t)
 			random := rand.New(rand.NewPCG(seed, 0))
+			// The first faults already have something to lose, and the first deletions something to delete.
 			c.insist(c.nodes[0], c.addKey, c.addKey, c.addKey, c.revoke, c.blockUser, c.blockAddress, c.override)
 
 			// A change that is listed twice is drawn twice as often.
@@ -145,6 +147,7 @@ func TestChangesOnAnIsolatedNodeThatRestarts(t *testing.T) {
 
 	// g3 reaches only Redis, acknowledges a deletion, and crashes. The other nodes must learn of it from Redis.
 	heal = c.cut(g3, g1, g2)
+	// Each attempt at the deletion uses up a key, so it adds one first.
 	c.insist(g3, func(m *machine) bool { return c.addKey(m) && c.deleteKey(m) })
 	c.stop(syscall.SIGKILL, g3)
 	heal()
@@ -161,6 +164,7 @@ func TestGatewaysStartBeforeRedis(t *testing.T) {
 	c.stop(syscall.SIGTERM, c.nodes...)
 	c.stop(syscall.SIGTERM, c.redis)
 
+	// The checker judges every answer that the nodes give while Redis is still down.
 	c.start(c.nodes...)
 	for _, m := range c.nodes {
 		c.observeUntilReady(m)

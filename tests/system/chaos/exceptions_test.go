@@ -70,7 +70,7 @@ func (c *cluster) deleteException(m *machine) bool {
 }
 
 // Blocks, overrides and their deletions hold as long as one copy survives. A short random schedule may not set and
-// delete each kind. Each settle checks the rules of the package comment.
+// delete each kind. Each settle checks that all nodes show every acknowledged change.
 func TestBlocksAndOverridesOutliveAllButOneCopy(t *testing.T) {
 	c := startCluster(t)
 	g1 := c.nodes[0]
@@ -78,6 +78,7 @@ func TestBlocksAndOverridesOutliveAllButOneCopy(t *testing.T) {
 	g3 := c.nodes[2]
 
 	setEachKind := func() { c.insist(g3, c.blockUser, c.blockAddress, c.override) }
+	// replaceAll deletes all blocks and overrides on g3, sets new ones, and shows the checker who knows of that.
 	replaceAll := func() {
 		for range len(c.exceptions) {
 			c.deleteException(g3)
@@ -96,12 +97,12 @@ func TestBlocksAndOverridesOutliveAllButOneCopy(t *testing.T) {
 	c.start(g3)
 	c.settle()
 
-	// All nodes crash at once.
+	// All nodes crash at once, so they must load everything from Redis.
 	c.stop(syscall.SIGKILL, c.nodes...)
 	c.start(c.nodes...)
 	c.settle()
 
-	// Only one node keeps these changes, while Redis goes back to the old state.
+	// Only g3 keeps these changes, while Redis fails over to a replica that has the old state.
 	failOver := c.lagReplica()
 	c.stop(syscall.SIGKILL, g1, g2)
 	replaceAll()

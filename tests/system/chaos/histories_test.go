@@ -6,18 +6,23 @@ import (
 	"testing"
 )
 
-// The checker must find each broken rule from 1 to 5 of the package comment, and raise no false alarm. Otherwise the
+// The checker must find each broken rule from 1 to 5 in doc.go, and raise no false alarm. Otherwise the
 // tests with real processes would prove nothing.
 func TestChecker(t *testing.T) {
 	const (
-		lost      = "is lost"
-		cameBack  = "had already applied"
-		notLoaded = "has started after"
+		lost      = "is lost"             // after the last fault, a node does not show an acknowledged change
+		cameBack  = "had already applied" // a node that has a copy of a change shows the old state
+		notLoaded = "has started after"   // a new process shows the old state, although all its sources have the change
 	)
 
 	// Each history begins with the nodes g1 and g2 running. A line is an [event]: actor, action, subject, HTTP status
 	// and version. "g2 sees token-1 200" is a request with that token which g2 accepts. "test settled" says that all
 	// faults are over, and that the nodes have had time to converge.
+	//
+	// An acknowledged change must hold while a known copy survives. Redis and the node that answered have one, and so
+	// has each node that is seen to apply it. A node loses its copy when it stops, and Redis when it loses its disk.
+	// "redis lags" freezes the replica to which "redis fails-over" later. "set" and "unset" add and delete a block
+	// (user-N) or an override.
 	//
 	// A change is acknowledged with 200 or 201. With 202 it is not durable, and 0 means no response. A request gets 401
 	// for a revoked or unknown credential, and 403 for a block or a missing scope. The version of a page is 0 before
@@ -133,6 +138,7 @@ func TestChecker(t *testing.T) {
 				test settled`,
 		},
 		{
+			// The 404 is allowed, since Redis has lost the key. The violation is that g1 no longer accepts the key.
 			name: "a deletion that gets a 404 must delete nothing",
 			history: `
 				g1 add key-1 201
@@ -175,6 +181,7 @@ func TestChecker(t *testing.T) {
 				g2 sees key-1.scope 200`,
 		},
 		{
+			// g1 has acknowledged the expiry itself, so it may not even be behind.
 			name: "an expired key must not work",
 			history: `
 				g1 add key-1 201
@@ -183,6 +190,7 @@ func TestChecker(t *testing.T) {
 			want: cameBack,
 		},
 		{
+			// A rotation is two events: it adds the new secret, and rotates out the old one.
 			name: "a secret that was rotated out must not work again",
 			history: `
 				g1 add key-1 201
@@ -267,6 +275,7 @@ func TestChecker(t *testing.T) {
 			want: notLoaded,
 		},
 		{
+			// g2 runs all the time, and was never seen to apply the revocation.
 			name: "a node that starts may load the old state from a node that is behind",
 			history: `
 				g1 revoke token-1 200
@@ -292,6 +301,8 @@ func TestChecker(t *testing.T) {
 			want: lost,
 		},
 		{
+			// g2 may have fetched version 1 without knowing of the purge. So the known copies end with g1 and Redis,
+			// and a new node may show version 0.
 			name: "a cache miss proves no copy of a purge",
 			history: `
 				g1 purge page-1 200 1
@@ -347,6 +358,7 @@ func TestChecker(t *testing.T) {
 			want: cameBack,
 		},
 		{
+			// g2 has never shown the block, so its 200s do not prove that it knows of the deletion.
 			name: "a deleted block may arrive late at a node that never had it",
 			history: `
 				g1 set user-1 200

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// The checker of limits must find each broken rule from 6 to 10 of the package comment, and raise no false alarm. There
+// The checker of limits must find each broken rule from 6 to 10 in doc.go, and raise no false alarm. There
 // are three nodes, the quota and the burst are 30, and there are 6 permits. The share of a node without Redis is
 // one request of the quota (a third of 5 %, rounded up), a third of what is left of the burst, or 2 permits.
 func TestLimitChecker(t *testing.T) {
@@ -16,7 +16,8 @@ func TestLimitChecker(t *testing.T) {
 	)
 
 	// A line is a fault or a repair, or else equal [decision] values with their number: the node, the limit, who has
-	// decided (redis, lease or local), the result, and any Retry-After.
+	// decided (redis, lease or local), the result, and any Retry-After. A lease is tokens that a node has taken from
+	// Redis in advance. A name states a rule; if the case wants a violation, its last decision breaks that rule.
 	tests := []struct {
 		name    string
 		history string
@@ -61,6 +62,7 @@ func TestLimitChecker(t *testing.T) {
 			want: share,
 		},
 		{
+			// Only g1 has seen the caller, so g2 cannot know that the quota is used up.
 			name: "a node alone admits one request of an unknown caller's quota",
 			history: `
 				30x g1 decides quota redis admitted
@@ -127,11 +129,13 @@ func TestLimitChecker(t *testing.T) {
 				1x g1 decides quota local admitted`,
 		},
 		{
+			// Redis is reachable and only late, so no share applies.
 			name: "a busy node may decide locally without any fault",
 			history: `
 				20x g1 decides quota local admitted`,
 		},
 		{
+			// The first decision is local although Redis runs: its reply was late. The share in the outage is still 1.
 			name: "a late reply before the outage does not add to the share",
 			history: `
 				1x g1 decides quota local admitted
@@ -162,6 +166,7 @@ func TestLimitChecker(t *testing.T) {
 			want: share,
 		},
 		{
+			// 1 + 1 + 29 is one more than the quota.
 			name: "what a node has admitted alone counts when Redis is back",
 			history: `
 				1x g1 decides quota redis admitted
@@ -182,6 +187,7 @@ func TestLimitChecker(t *testing.T) {
 			want: usedUp,
 		},
 		{
+			// With its rejected request, g1 tells the empty Redis that 30 are used.
 			name: "a restored count holds for other nodes too",
 			history: `
 				30x g1 decides quota redis admitted
@@ -237,6 +243,7 @@ func TestLimitChecker(t *testing.T) {
 				3x g3 decides permits redis admitted`,
 		},
 		{
+			// Redis has forgotten the first 6 permits, so it may grant 6 again, but not a seventh.
 			name: "an empty Redis must not grant more permits than the limit",
 			history: `
 				3x g1 decides permits redis admitted

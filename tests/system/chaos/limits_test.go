@@ -156,7 +156,7 @@ func (c *cluster) awaitRedis(nodes ...*machine) {
 }
 
 // Limits hold while Redis is down, after it is back, and after it has lost its data. The checker judges each request by
-// rules 6 to 10 of the package comment. A used-up quota was once available again in each outage, and a caller whose
+// rules 6 to 10 in doc.go. A used-up quota was once available again in each outage, and a caller whose
 // share was used up had to wait for the next day.
 func TestLimitsThroughAnOutageAndALossOfData(t *testing.T) {
 	c := startCluster(t)
@@ -182,7 +182,8 @@ func TestLimitsThroughAnOutageAndALossOfData(t *testing.T) {
 		c.exhaust(who, c.nodes...)
 	}
 
-	// Redis is back with its data. One more caller uses up its quota, and the nodes see that.
+	// Redis is back with its data, and what the nodes have admitted alone counts too. One more caller uses up its
+	// quota, and the nodes see that.
 	known := c.newCaller("quota")
 	c.start(c.redis)
 	c.awaitRedis(c.nodes...)
@@ -190,7 +191,7 @@ func TestLimitsThroughAnOutageAndALossOfData(t *testing.T) {
 		c.exhaust(who, c.nodes...)
 	}
 
-	// Redis loses its data, but the nodes remember that this quota is used up.
+	// Redis loses its data, but the nodes remember that this quota is used up, and must not admit it again.
 	c.loseDisk(c.redis)
 	c.start(c.redis)
 	c.awaitRedis(g1, g2)

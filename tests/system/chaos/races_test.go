@@ -216,7 +216,7 @@ func TestChangesToOneKeyInAPartition(t *testing.T) {
 	}
 
 	for _, r := range races {
-		c.insist(g1, func(*machine) bool { return c.runRace(r) })
+		c.insist(g1, func(*machine) bool { return c.runRace(r) }) // again if the key could not be added
 		c.settle()
 	}
 }
@@ -228,10 +228,11 @@ func TestKeyIsDeletedAndAddedAgainInAPartition(t *testing.T) {
 	g1 := c.nodes[0]
 	g3 := c.nodes[2]
 
+	// g3 reaches Redis only just before its change, or not at all. Either way it still knows only the old key.
 	for _, redis := range []redisInRace{redisReturns, redisCutOff} {
 		for _, second := range []keyChange{c.remove, c.narrowScope, c.replace} {
 			r := race{first: g1, second: g3, changes: [2]keyChange{c.replace, second}, redis: redis}
-			c.insist(g1, func(*machine) bool { return c.runRace(r) })
+			c.insist(g1, func(*machine) bool { return c.runRace(r) }) // again if the key could not be added
 			c.settle()
 		}
 	}

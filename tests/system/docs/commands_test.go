@@ -22,6 +22,7 @@ func TestDocumentedCommandsAreTested(t *testing.T) {
 	}
 
 	for page := range pages(t) {
+		// The blocks without a language, in all sections of the page.
 		blocks := harness.CommandBlocks(t, harness.Path(page), "")
 		if len(blocks) > 0 && !strings.Contains(tests.String(), page) {
 			t.Errorf("no test runs the commands of %s; see tests/system/docs/README.md:\n%s", page, blocks[0])
@@ -37,7 +38,7 @@ func TestDocumentedMakeTargetsExist(t *testing.T) {
 	quotedValue := regexp.MustCompile(`'[^']*'`) // can have spaces, as in PACKAGES='./a ./b'
 
 	for _, command := range commandsInText(t, "make ") {
-		for _, word := range strings.Fields(quotedValue.ReplaceAllString(command, ""))[1:] {
+		for _, word := range strings.Fields(quotedValue.ReplaceAllString(command, ""))[1:] { // after "make"
 			// A word is a target, as in "test:", or sets a variable, as in "VERSION ?=".
 			definition := "(?m)^" + word + ":"
 			if variable, _, found := strings.Cut(word, "="); found {
@@ -63,6 +64,7 @@ func TestDocumentedGoTestsExist(t *testing.T) {
 
 		source := readTestsOfPackage(command)
 		for _, name := range strings.Split(match[1], "|") {
+			// As with go test, a part of the name is enough.
 			if !regexp.MustCompile(`(?m)^func \w*` + name).MatchString(source) {
 				t.Errorf("%q: its package has no test %s", command, name)
 			}
@@ -97,7 +99,7 @@ func commandsInText(t *testing.T, start string) []string {
 			}
 		}
 	}
-	if len(commands) < 3 {
+	if len(commands) < 3 { // an arbitrary minimum, which shows that the search works
 		t.Errorf("the documentation has only %d commands that start with %q", len(commands), start)
 	}
 	return commands

@@ -17,7 +17,9 @@ func TestFAQ(t *testing.T) {
 	harness.Require(t, "commands of the guides", "unshare", "ip", "ss", "bash", "curl", "jq", "openssl")
 
 	_, answers := splitQuestions(read(t, "docs/faq.md"))
+	// The steps before the first question are a setup that all questions share.
 	setup, checks := splitQuestions(read(t, "tests/system/docs/testdata/faq.txt"))
+	// A check whose answer is gone would never run.
 	for question := range checks {
 		if !yamlBlock.MatchString(answers[question]) {
 			t.Errorf("docs/faq.md has no configuration for %q", question)

@@ -129,7 +129,7 @@ func TestPagesNamedInCodeExist(t *testing.T) {
 	for _, suffix := range []string{".go", ".yaml", ".yml"} {
 		for file, source := range files(t, suffix) {
 			for _, match := range pageAndAnchor.FindAllStringSubmatch(source, -1) {
-				page, anchor := match[1], match[2]
+				page, anchor := match[1], match[2] // the anchor is optional
 				text, exists := all[page]
 				if !exists || (anchor != "" && !anchors(text)[anchor]) {
 					t.Errorf("%s names %s, which does not exist", file, match[0])

@@ -26,7 +26,8 @@ func TestMiddlewareGuide(t *testing.T) {
 		t.Fatalf("got %d blocks of commands, want one that starts the gateway and one with requests", len(commands))
 	}
 
-	// Save the files of the guide, with free ports and with the path of this repository.
+	// Save the files of the guide, with free ports and with the path of this repository. All its steps are files: its
+	// commands are in blocks without a language.
 	dir := t.TempDir()
 	ports := testutil.Ports(t, 2)
 	gateway := testutil.Loopback(ports[0])
@@ -59,7 +60,7 @@ func TestMiddlewareGuide(t *testing.T) {
 		t.Errorf("the upstream got %s, want only the tenant that the middleware has checked", resp.Body)
 	}
 
-	// The check of a configuration names the middleware that the binary has.
+	// The check of a configuration with a typo must fail (hence the "!"), and name the middleware that the binary has.
 	output = runScript(t, dir, "sed s/tenant/tennant/ config.yaml >typo.yaml; ! ./my-gateway check typo.yaml")
 	if want := `must be a middleware in this binary (tenant), got "tennant"`; !strings.Contains(output, want) {
 		t.Errorf("got %q for a misspelled middleware, want %q", output, want)
@@ -85,6 +86,7 @@ func TestMiddlewareInsideTheRepository(t *testing.T) {
 	files := map[string]string{
 		"stamp.go": sources[0],
 		"main.go":  sources[1],
+		// The first file of the guide is new and has the middleware "stamp". The second replaces main.go.
 		"overlay.json": fmt.Sprintf(`{"Replace": {"cmd/gateway/middleware/stamp.go": %q, "cmd/gateway/main.go": %q}}`,
 			dir+"/stamp.go", dir+"/main.go"),
 		"config.yaml": "defaults: {middleware: [stamp]}\nroutes: [{path: /a, respond: {}}]",

@@ -342,8 +342,8 @@ func TestEvaluateCountsFailedLostAndDuplicatedRequests(t *testing.T) {
 func TestEvaluateFindsLastFailureAndSlowestResponse(t *testing.T) {
 	start := time.Now()
 	requests := hundredPosts(start)
-	requests[40].Status = 503
-	requests[60].Took = 400 * time.Millisecond
+	requests[40].Status = 503                  // the only failure
+	requests[60].Took = 400 * time.Millisecond // the slowest response, a success
 
 	got := evaluate(requests, start, start, unnoticed()) // the time of the fault and the guarantee do not matter here
 
@@ -363,7 +363,7 @@ func TestEvaluateCountsAdmissionsBeyondTheGuarantee(t *testing.T) {
 	// The limit allows 99.8 requests: a burst of 60 (userBurst), and 40 a second (userRate) for 0.995 s. The guarantee
 	// is half of that.
 	got := evaluate(requests, start, start, guarantee{fullBuckets: 1, admitted: .5})
-	if got.admitted < 1 || got.admitted > 1.01 {
+	if got.admitted < 1 || got.admitted > 1.01 { // both ends are only slack around 1.002
 		t.Errorf("got %.3f of what the limit allows, want 100 / 99.8 = 1.002", got.admitted)
 	}
 	if want := 50; got.beyondLimit != want { // 100 - 99.8/2, rounded down
@@ -377,6 +377,8 @@ func TestEvaluateCountsAdmissionsBeyondTheGuarantee(t *testing.T) {
 	}
 }
 
+// A guarantee lists what is allowed, so the zero value allows no failure. Lost and duplicated requests, and those
+// beyond the rate limit, break every guarantee.
 func TestViolationsNameWhatBreaksTheGuarantee(t *testing.T) {
 	tests := []struct {
 		name      string
@@ -453,6 +455,8 @@ func TestViolationsNameWhatBreaksTheGuarantee(t *testing.T) {
 	}
 }
 
+// The guarantee unnoticed allows no failure, 1.02 times the limit (a burst B, and a rate R for the time T), and
+// responses of up to 1 s. The verdict is MISSED if the result has a problem.
 func TestTableShowsGuaranteeAndVerdictOfEachFault(t *testing.T) {
 	held := result{
 		fault:   fault{name: "one", guarantee: unnoticed()},

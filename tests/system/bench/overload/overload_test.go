@@ -72,6 +72,7 @@ func TestProxyThatRejectsAllFailsEveryCheck(t *testing.T) {
 		if got := strings.Count(verdict, "failed"); got != len(scenario.checks) {
 			t.Errorf("%s: %d checks failed, want all %d: %q", scenario.name, got, len(scenario.checks), verdict)
 		}
+		// A scenario without checks has nothing to fail, so only its verdict is met.
 		if hasNoChecks := scenario.checks == nil; isMet != hasNoChecks {
 			t.Errorf("%s: isMet is %t, want %t: %q", scenario.name, isMet, hasNoChecks, verdict)
 		}

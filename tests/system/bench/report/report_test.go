@@ -63,7 +63,8 @@ func TestOnlyRunsThatPassedAtOneCommitAreRendered(t *testing.T) {
 	f("a changed working tree", run{Commit: "abc-dirty", Programs: programs}, "uncommitted changes")
 	f("another commit", run{Commit: "def", Programs: programs}, "at commit def")
 	f("without nginx", run{Commit: "abc"}, "with other programs")
-	f("all runs agree, but have no measurements", good, "lacks") // so it fails only when a table needs a value
+	// The control: good passes the checks above. The error is then that the data lacks the values of the tables.
+	f("all runs agree, but have no measurements", good, "lacks")
 }
 
 func TestTablesNameVersionsAndLeaveOutMissingProxies(t *testing.T) {

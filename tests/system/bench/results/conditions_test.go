@@ -29,7 +29,7 @@ func TestOnlyPublishedFilesMayChange(t *testing.T) {
 	// A repository has one commit, with code and with published results.
 	root := t.TempDir()
 	t.Chdir(root)
-	t.Setenv("GIT_CONFIG_GLOBAL", os.DevNull)
+	t.Setenv("GIT_CONFIG_GLOBAL", os.DevNull) // without the developer's settings
 	published := []string{
 		"README.md",
 		"docs/images/proxies.svg",

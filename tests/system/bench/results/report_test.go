@@ -10,9 +10,9 @@ func TestReportWritesMarkdownAndCopiesItToProgress(t *testing.T) {
 	report := Report{Progress: &progress}
 
 	report.AddParagraph("# Title")
-	report.AddParagraph("%d nodes.\n", 3)
+	report.AddParagraph("%d nodes.\n", 3) // a final newline adds no empty line
 	report.BeginTable("name", AlignRight("value"))
-	report.AddRow("a|b", "1")
+	report.AddRow("a|b", "1") // the bar must be escaped
 	report.AddRow("", "2")
 	report.AddParagraph("The end.")
 

@@ -27,7 +27,7 @@ func TestNumberIsRoundedAndGroupedForTables(t *testing.T) {
 	f(999, "999")
 	f(999.6, "1,000")
 	f(1_234_067, "1,234,067")
-	f(math.NaN(), "–")
+	f(math.NaN(), "–") // no value
 }
 
 func TestReplaceChangesOnlyTheNamedSection(t *testing.T) {

@@ -20,10 +20,11 @@ func TestRoutesAndUsersAreUsedRoundRobin(t *testing.T) {
 	}
 
 	// The second load continues where the first has stopped.
-	const node = 0
+	const node = 0 // the receiver, which does not matter here
 	first := string(work.load().Request(node))
 	second := string(work.load().Request(node))
 
+	// Request i goes to route i with the token of user i. The host is always "a".
 	if want := "GET /route/0/x HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer a\r\n\r\n"; first != want {
 		t.Errorf("first request: got %q, want %q", first, want)
 	}

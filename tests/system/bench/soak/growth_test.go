@@ -145,7 +145,7 @@ func TestOnlyLastingGrowthIsALeak(t *testing.T) {
 		},
 		{
 			name:  "a peak in the last sample",
-			value: func(i int) float64 { return 50 + 1000*float64(i/179) },
+			value: func(i int) float64 { return 50 + 1000*float64(i/179) }, // 1,050 at 179, otherwise 50
 		},
 		{
 			name:  "up and down",
@@ -183,7 +183,7 @@ func TestOnlyLastingGrowthIsALeak(t *testing.T) {
 
 // Nodes remember their clients, so memory may remain after the load. Goroutines and file descriptors may not.
 func TestOnlyMemoryMayRemainAfterTheLoad(t *testing.T) {
-	node := halfHour(func(int) float64 { return 50 })
+	node := halfHour(func(int) float64 { return 50 }) // no growth during the load
 	for i := range resources {
 		node.after.values[i] = 31 // 20 before the load, the 10 that may remain, and one too many
 	}
@@ -204,11 +204,12 @@ func TestOnlyMemoryMayRemainAfterTheLoad(t *testing.T) {
 
 func TestSlopeIsPerHour(t *testing.T) {
 	const samplesPerHour = 360 // they are ten seconds apart
+	// The value rises by 1 an hour, from an arbitrary 7.
 	node := halfHour(func(i int) float64 { return 7 + float64(i)/samplesPerHour })
 
 	got := node.growth(resources[0]).perHour // all resources have the same values
 
-	if math.Abs(got-1) > 1e-6 {
+	if math.Abs(got-1) > 1e-6 { // slack for rounding
 		t.Errorf("got %v per hour, want 1", got)
 	}
 }

@@ -48,6 +48,7 @@ func TestApplications(t *testing.T) {
 			t.Run("nginx", func(t *testing.T) { app.use(t, startNginx(t, addr), "nginx") })
 			t.Run("gateway", func(t *testing.T) {
 				internal := strings.Replace(addr, "127.0.0.1", "localhost", 1) // not the name that clients use
+				// Besides the guide's settings, the route has a host name and a cache. Neither may do any harm.
 				node := harness.Start(t, harness.Config{Upstream: "http://" + internal, Sections: `
 routes:
   - {path: "/*", hosts: ["127.0.0.1"], upstream: "${UPSTREAM}", cache: {}, ` + documented + `}

@@ -34,6 +34,7 @@ func TestDjangoGetsNoMethodInLowerCase(t *testing.T) {
 	start(t, dir, "django-admin", "runserver", "--noreload", "--pythonpath=.", "--settings=items", addr)
 	harness.WaitForServer(t, addr)
 
+	// The danger is real: asked directly, Django obeys the method in lower case.
 	if resp := harness.Request(t, "delete", "http://"+addr+"/items/7", ""); resp.Body != "deleted 7" {
 		t.Fatalf("without the gateway, Django answers %d and %q, so this test shows nothing", resp.Status, resp.Body)
 	}
@@ -56,6 +57,7 @@ routes:
 		})
 	}
 
+	// The control: a proper DELETE with a token gets through.
 	resp := harness.Request(t, "DELETE", node.URL("/items/7"), "", "Authorization", "Bearer "+harness.Token(t, "ann"))
 	if resp.Body != "deleted 7" {
 		t.Errorf("with a token: got %d and %q, want the item deleted", resp.Status, resp.Body)

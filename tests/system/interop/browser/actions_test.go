@@ -82,7 +82,7 @@ routes:
 	p := openPage(t, "http://"+node.Admin+"/")
 	p.logIn()
 
-	// Explain names the setting that refuses a request, or else its upstream.
+	// Explain names the setting that refuses a request, or else its upstream. With a claim, the request has a token.
 	p.submit("explain", "routes[0].auth_required", "url", "https://example.com/a")
 	p.submit("explain", upstream.URL+"/a", "url", "https://example.com/a", "claims", "sub=ann", "headers", "X-A: b")
 
@@ -105,6 +105,7 @@ routes:
 	p.press("429 /quota/") // the filter also searches request IDs, which can contain any number
 	p.waitFor("the setting", has("#refusals li:only-child code", "routes[1].rate_limit"))
 
+	// The button of the refusal opens the caller's dialog, and Escape closes it.
 	p.click("#refusals button")
 	p.waitFor("the used quota", has("#caller-result", "1 of 1"))
 	p.openForm("resetUsage")
@@ -120,12 +121,13 @@ routes:
 	expect(401, "/a", ann)
 
 	// A stored response is purged.
-	node.Get("/cached")
+	node.Get("/cached") // stores the one URL that the purge counts
 	p.click("#health-tab")
 	p.submit("purge", "URLs on this node: 1", "value", "/cached")
 	p.expectNoProblems()
 
-	// An invalid name is marked as an error. This comes last, because the browser logs the failed request.
+	// An invalid name is an error, which the page marks with ▲. This comes last, because the browser logs the failed
+	// request.
 	p.click("#customers-tab")
 	p.submit("addKey", "▲ name ", "name", "no spaces!")
 }

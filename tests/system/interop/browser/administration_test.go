@@ -26,6 +26,7 @@ func (c *cluster) addKey() {
 	c.nodes[0].Get("/search", "X-API-Key", added.Key)
 }
 
+// The page of the first node lists an API key, and shows in its audit log how another node has deleted it.
 func TestPageListsKeysAndChanges(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
@@ -39,6 +40,7 @@ func TestPageListsKeysAndChanges(t *testing.T) {
 	p.waitFor("the last use", has("#keys", " ago"))
 
 	c.nodes[2].AdminRequest("DELETE", "/keys/shop", "")
+	// An entry names who has made the change, here with the token in admin.token. Its details have the key of addKey.
 	p.waitFor("the change on another node", has("#changes li", "admin.token: delete key shop"))
 	p.click("#changes summary")
 	p.waitFor("the details", has("#changes li",
@@ -57,6 +59,7 @@ func TestPageBehindSingleSignOn(t *testing.T) {
 		t.Fatal(err)
 	}
 	section := regexp.MustCompile("(?s)```yaml\nadmin:\n(.*?)```").FindSubmatch(guide)[1]
+	// The node and its trusted proxy both run on this machine.
 	section = regexp.MustCompile(`10\.0\.0\.\d+`).ReplaceAll(section, []byte("127.0.0.1"))
 
 	config := harness.Config{
@@ -73,10 +76,11 @@ routes:
     rate_limit: {key_by: user, quota: 5, per: month}
 `,
 	}.YAML()
+	// The guide's section replaces the one that Config writes.
 	defaultSection := regexp.MustCompile(`admin: .*`).FindString(config)
 	node := harness.Start(t, strings.Replace(config, defaultSection, "admin:\n  port: 0\n"+string(section), 1))
 	harness.WaitForRedis(t, node)
-	// The page gets a breaker to show, and a caller, Ann, who has used 1 of her 5 requests.
+	// The page gets a breaker to show, a cache to purge, and a caller, Ann, who has used 1 of her 5 requests.
 	node.Get("/a")
 	node.Get("/b", "Authorization", "Bearer "+harness.Token(t, "ann"))
 
@@ -95,8 +99,10 @@ routes:
 	// The guide makes Bob an operator, so he can open a breaker.
 	bob := openAs("bob@example.com")
 	bob.waitFor("his name", has("#self", "bob@example.com (operator)"))
+	// The login belongs to the proxy, so the page cannot end it.
 	bob.waitFor("no button to log out", `document.querySelector("#logout").hidden`)
 	bob.run("open a breaker", chromedp.Click(`#breakers button[data-mode="open"]`, chromedp.ByQuery))
+	// The page asks first, and names its default duration. The red button confirms.
 	bob.waitFor("the consequence", has("#action", "no requests for 10 minutes"))
 	bob.click(".submit .danger")
 	bob.waitFor("the result", has("#message", "is blocked"))
@@ -109,7 +115,8 @@ routes:
 	bob.waitFor("the forms of an operator", hasActions("explain,purge"))
 	eve.waitFor("the forms of a viewer", hasActions("explain"))
 
-	// Among the customers, a viewer can look up one caller, but not list them.
+	// Among the customers, an operator can revoke and block, but only an admin could add keys. A viewer can look up one
+	// caller, but not list them.
 	bob.click("#customers-tab")
 	bob.waitFor("the forms of an operator", hasActions("revoke,addBlock"))
 	eve.click("#customers-tab")

@@ -112,7 +112,7 @@ func TestRaiseAndBlockACustomer(t *testing.T) {
 	p.waitFor("no bar without a limit", has("#usage tr:only-child", "unlimited")+" && "+lacks("#usage .bar"))
 
 	p.fill("#search", "img")
-	p.click("#usage button")
+	p.click("#usage button") // opens the dialog of the only match
 	p.waitFor("the refusal", has("#caller-result", "monthly quota used up"))
 
 	p.openForm("raiseLimit")
@@ -120,6 +120,7 @@ func TestRaiseAndBlockACustomer(t *testing.T) {
 	p.waitFor("that a lower number is refused", `document.querySelector("#action [name=number]:invalid")`)
 	p.confirm("is 20 until", "number", "20")
 	p.waitFor("the focus in the caller's dialog", `document.activeElement.closest("#caller")`)
+	// The raise to 20 shows at once, and the customer is admitted again.
 	p.waitFor("the allowance before another request", hasFirstCaller(name, "5 of 20", "25%"))
 	api.expect(1, customer, 200)
 
@@ -128,17 +129,18 @@ func TestRaiseAndBlockACustomer(t *testing.T) {
 
 	var blocks []struct{ Until time.Time }
 	api.node.AdminRequest(http.MethodGet, "/blocks", "").JSON(t, &blocks)
+	// The block lasts a day, so it cannot end earlier. The 25th hour is slack.
 	if until := blocks[0].Until; until.Before(earliestEnd) || time.Until(until) > 25*time.Hour {
 		t.Errorf("the block ends at %s, want in a day", until)
 	}
 
 	p.waitFor("the block", has("#usage tr", "blocked")+" && "+has("#blocks", name))
 	api.expect(1, customer, 403)
-	p.click("#caller .heading button")
+	p.click("#caller .heading button") // Close
 
 	p.submit("unblock", "Unblocked "+name)
 	api.expect(1, customer, 200)
-	p.submit("endOverride", "has ended")
+	p.submit("endOverride", "has ended") // ends the raise
 
 	// The bill has the 5 requests of the plan, 1 after the raise and 1 after the block.
 	p.waitFor("the plan's allowance, and the whole bill", hasFirstCaller(name, "7 of 5", "100%"))
@@ -178,9 +180,10 @@ routes:
 	p := api.openCustomers()
 	p.fill("#search", "acme")
 	p.click("#search-form button")
+	// The dialog offers no raise, because acme's own quota has not refused it.
 	p.waitFor("the global limit", has("#caller-result .notice", "global_rate_limit")+" && "+lacks(raiseButton))
 	p.waitFor("the plan's limit, although it is unused", has("#caller-result > .buckets", "0 of 2"))
-	p.click("#caller .heading button")
+	p.click("#caller .heading button") // Close
 
 	p.fill("#search", "heavy")
 	p.click("#search-form button")
@@ -194,6 +197,7 @@ func TestSearchWaitsForTheFirstState(t *testing.T) {
 	p := startPaidAPI(t, "user").openCustomers()
 	p.waitFor("the search", "!("+lacks("#search")+")")
 
+	// The states arrive over an EventSource. After the reload, the page gets one that never delivers anything.
 	silenceStream := chromedp.ActionFunc(func(ctx context.Context) error {
 		_, err := cdppage.AddScriptToEvaluateOnNewDocument(`window.EventSource = class Silent { close() {} }`).Do(ctx)
 		return err
@@ -213,6 +217,7 @@ func TestCustomerWithSeveralKeys(t *testing.T) {
 	app := api.addKey("app", "acme")
 	stranger := api.addKey("acme", "acme-east") // a key of another org, with the name of this one
 	api.expect(3, web, 200)
+	// The org keyless has only a user with a JWT, so there is no key to block.
 	api.expect(1, api.token("keyless", "default"), 200)
 
 	p := api.openCustomers()
@@ -221,7 +226,7 @@ func TestCustomerWithSeveralKeys(t *testing.T) {
 	p.waitFor("no block without keys", has("#caller-result", "A block needs")+" && "+lacks("[data-action=blockCaller]"))
 	p.press(kb.Escape)
 
-	p.click("#usage button")
+	p.click("#usage button") // the first row: acme
 	p.openForm("blockCaller")
 	p.waitFor("what it covers",
 		has("#action", "2 API keys of the org acme: app, web. It does not block users with a JWT"))
@@ -231,11 +236,12 @@ func TestCustomerWithSeveralKeys(t *testing.T) {
 	api.expect(1, app, 403)
 	api.expect(1, stranger, 200)
 
-	// After one key has moved to a larger plan, the org has used 3 + 47 of its 100 requests.
+	// After one key has moved to a larger plan, the org has used 3 + 47 of its 100 requests. 47 is chosen to make half.
+	// The first button "Change plan" is that of the key app.
 	p.submit("unblock", "Unblocked")
 	p.submit("changePlan", "app is now on the plan pro", "plan", "pro")
 	api.expect(47, app, 200)
-	p.click("#caller .heading button")
+	p.click("#caller .heading button") // Close
 	p.click("#refresh")
 	p.waitFor("that the key has kept its org", hasFirstCaller("acme", "50 of 100", "50%"))
 	p.expectNoProblems()
@@ -268,6 +274,7 @@ func TestOrgThatIsNamedLikeAnAPIKey(t *testing.T) {
 	p.submit("raiseLimit", "is 20 until", "number", "20")
 	p.submit("resetUsage", "Refunded 5")
 
+	// The imitator has now used nothing, so the victim comes first.
 	p.waitFor("the other bill, unchanged", hasFirstCaller("victim", "4 of 5", "80%"))
 	api.expect(20, imitator, 200) // the whole raised quota, since its usage was reset
 }
@@ -277,7 +284,7 @@ func TestOrgThatIsNamedLikeAnAPIKey(t *testing.T) {
 func TestBlockingAnOrgAsAUserWarns(t *testing.T) {
 	t.Parallel()
 	api := startPaidAPI(t, "claim:org")
-	api.expect(1, api.token("acme", "default"), 200)
+	api.expect(1, api.token("acme", "default"), 200) // the gateway knows the org of a JWT only from its usage
 
 	api.openCustomers().submit("addBlock", "not everybody whose claim org is", "by", "user", "value", "acme")
 }
@@ -305,6 +312,7 @@ func TestSlowResponses(t *testing.T) {
 	p.fill("#usage-period", "previous")
 	p.waitFor("no numbers of the wrong month", lacks("#usage tr"))
 
+	// The key web is rotated, and that response is held too.
 	p.openForm("rotateKey")
 	p.click(".submit button")
 	eval[bool](p, `(document.querySelector("#action")
@@ -313,6 +321,7 @@ func TestSlowResponses(t *testing.T) {
 	p.waitFor("that the user has tried to close the form", "window.wasClosed")
 
 	release()
+	// The form is open again, although the user has closed it.
 	p.waitFor("the new secret", has("#action[open]", "Copy the key now"))
 }
 
@@ -333,12 +342,13 @@ routes:
 `,
 	}.YAML())
 
-	// The requests have no X-Team and no valid token, so the caller is known only by its address.
+	// The requests go to /a. They have no X-Team and no valid token, so the caller is known only by its address.
 	api := &paidAPI{t: t, node: node}
 	api.expect(1, "none", 200)
 	api.expect(1, "none", 429)
 
 	p := api.openCustomers()
+	// The quota of /b would have a list of its usage, if there were a Redis.
 	p.waitFor("why there is no list", has("#usage-obstacle", "redis.url"))
 	p.fill("#search", "127.0.0.1")
 	p.click("#search-form button")
@@ -351,8 +361,9 @@ routes:
 	api.expect(1, "none", 200)
 
 	// The block of a whole network can be ended from the dialog of one of its addresses.
-	p.click("#caller .heading button")
+	p.click("#caller .heading button") // Close
 	p.submit("addBlock", "Blocked", "value", "127.0.0.0/24")
+	// The search still has 127.0.0.1.
 	p.click("#search-form button")
 	p.submit("unblock", "Unblocked 127.0.0.0/24")
 	p.expectNoProblems()

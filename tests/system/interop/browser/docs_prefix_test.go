@@ -52,6 +52,8 @@ routes:
 `}.YAML())
 	root := startNginxWithPrefix(t, node.Addr)
 
+	// Each named route is an API, and the page begins with the first: shop has an OpenAPI 3 document, old one in
+	// Swagger 2, and hosted is bound to a host. Their requests must keep the prefix of nginx to reach the upstream.
 	p := openPage(t, root+"/docs")
 	p.tryItOut("/shop/items", "received /items")
 	for _, api := range []string{"old", "hosted"} {
@@ -59,6 +61,7 @@ routes:
 		p.tryItOut("/"+api+"/items", "received /items")
 	}
 
+	// The gateway generates the document "Routes on all hosts" itself. It has the route /hello.
 	p.run("open the page with a trailing slash", chromedp.Navigate(root+"/docs/?api=Routes+on+all+hosts"))
 	p.tryItOut("/hello", "received /hello")
 	p.expectNoProblems()

@@ -68,6 +68,8 @@ paths:
           description: OK
           `
 	const schemas = "{Item: {type: string, example: Found by reference}}"
+	// Both shops have the base path /v1 on the host "internal". The response of /items refers to that of /more, and
+	// that to the schema Item, whose example shows that both references were resolved.
 	documents := map[string]string{
 		"/v2": "swagger: '2.0'\nhost: internal\nbasePath: /v1\ninfo: {title: Old shop, version: '1'}" + paths +
 			"schema: {$ref: '#/definitions/Item'}\ndefinitions: " + schemas,
@@ -125,9 +127,11 @@ routes:
     openapi: /hostile
 `}.YAML())
 
+	// The page begins with the API down, on whose port nothing listens.
 	p := openPage(t, node.URL("/docs"))
 	p.waitFor("the error of the first API", has("#message", "could not be reached"))
 
+	// These routes need a token, also for their documents. The gateway names its user in X-User-ID.
 	for _, api := range []string{"shop", "old"} {
 		p.selectAPI(api)
 		p.waitFor("the question for a token", has("#message", "only to authorized users"))
@@ -140,6 +144,7 @@ routes:
 		p.expectNoProblems()
 	}
 
+	// This route is on another origin than the page, which is why it has cors.
 	p.selectAPI("hosted")
 	p.tryItOut("/hosted/v1/items", "received /v1/items")
 

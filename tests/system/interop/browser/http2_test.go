@@ -41,6 +41,8 @@ cors:
 
 	p := openPage(t, other.URL("/hello"))
 	p.run("accept the certificate", security.SetIgnoreCertificateErrors(true))
+	// The page of the other origin calls the gateway. The echo has the message, and gRPC-Web puts the status into the
+	// body too.
 	p.origin = "https://" + node.Addr
 	p.run("call a method", chromedp.Evaluate(fmt.Sprintf(callEcho, p.origin+"/echo.Echo/Call"), nil))
 	p.waitFor("the message and the status", `window.reply?.includes("hello") && window.reply.includes("grpc-status")`)

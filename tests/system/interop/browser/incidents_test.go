@@ -92,16 +92,19 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
 	p.logIn()
 	p.findOnFirstScreen("No problems: 3 nodes, 120 routes", "")
+	// startShop also requests a path without a route. That always gets a 404, which is no problem of the gateway.
 	p.waitFor("the unmatched requests", has(`[data-route="unmatched"] [data-label="4xx"]`, "100 %"))
 
 	// A slow route and its backend move to the top of their tables.
 	c.send(3, "", "/partner/stock/7?delay_ms=2000") // among the quietest, and near the end of the file
+	// The first row has the name, and its mean latency is in seconds instead of milliseconds.
 	slowRow := func(table, name string) string {
 		row := table + " tr:first-child"
 		return fmt.Sprintf(`%s && / s$/.test(document.querySelector("%s .mean").innerText)`, has(row, name), row)
 	}
 	p.waitFor("the slow route first", slowRow("#routes", "/partner/stock/*"))
 	p.waitFor("the slow backend first", slowRow("#breakers", services["stock"].Addr))
+	// The busiest route is still listed, with a latency in any unit: "s" also matches "ms".
 	p.waitFor("the busiest route", has(`[data-route="/catalog/*"] .mean`, "s"))
 	if *screenshots != "" {
 		time.Sleep(40 * time.Second) // the charts show a minute
@@ -121,7 +124,7 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	services["payments"].Stop()
 	p.findOnFirstScreen(services["payments"].Addr+" fails its health check", "connection refused")
 	p.waitFor("a red backend", has("#breakers .down:first-child", "connection refused"))
-	// Each service has 6 routes.
+	// The service has 6 routes. They get no requests, so only the backend's row names them.
 	p.waitFor("its idle routes in its row only",
 		has("#breakers .down", "/payments/* and 5 more")+" && !"+has("#routes", "/payments/*"))
 
@@ -134,6 +137,7 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 
 	// The note about the rotated key leads to the details of its route.
 	p.click(`#problems [data-kind="note"] button`)
+	// These are the settings of orders in startShop, and the global limit, which applies to "all routes".
 	p.waitFor("what applies to the route",
 		has("#route-facts", "with token, only some addresses, required claims")+" && "+
 			has("#route-facts", "all routes")+" && "+has("#route-settings", `allow: ["127.0.0.0/8"]`))
@@ -177,7 +181,7 @@ func TestLargeConfiguration(t *testing.T) {
 	p.waitFor("the last route first", has("#routes tr.down:first-of-type", "/team999/*")+" && "+
 		has("#problems", "127.0.0.1:1 cannot be reached"))
 
-	// 2000 px are about two screens.
+	// 2000 px are about two screens, a generous bound. The time of an update is only logged.
 	height := eval[int](p, "document.documentElement.scrollHeight")
 	if height > 2000 {
 		t.Errorf("the page is %d px high, want at most 2000", height)
@@ -190,7 +194,7 @@ func TestLargeConfiguration(t *testing.T) {
 	}))`))
 	p.screenshots("1000-routes")
 
-	// The button adds 100 rows.
+	// The button adds 100 rows, so 995 - 100 remain.
 	p.click("#routes-more button")
 	p.waitFor("more routes", has("#routes-more", "895 more"))
 
@@ -234,6 +238,7 @@ routes:
 
 	// Redis is slow above a quarter of its timeout (slowFraction), here 750 / 4 = 187.5 ms.
 	redis.SetFault(harness.Slow, 1) // every reply takes 200 ms
+	// Anonymous requests, 60 a second, give each node latencies to compare.
 	c.send(60, "", "/tiles/7")
 	time.Sleep(30 * time.Second) // slowAfter, which is 30 s for a backend and 15 s for Redis
 
@@ -273,6 +278,7 @@ routes:
 
 	p.waitForMark("DNS failed")
 	p.waitFor("the event", has("#events", "does not resolve"))
+	// The cell spans the row. The last tenth of the width is slack.
 	p.waitFor("an error as wide as its row", `(cell => cell?.offsetWidth > 0.9 * cell?.parentElement.offsetWidth)`+
 		`(document.querySelector("#breakers .down .error-cell"))`)
 	p.screenshots("unresolved")

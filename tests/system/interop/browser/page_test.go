@@ -73,6 +73,7 @@ func TestChartShowsThePast(t *testing.T) {
 		p.waitFor("a bar for "+series, "!"+lacks("#chart rect[data-series="+series+"]"))
 	}
 
+	// The keyboard can select a bar.
 	p.run("focus the chart", chromedp.Focus("#chart", chromedp.ByQuery))
 	p.press(kb.ArrowLeft)
 	p.waitFor("the time of the selected bar", has("#chart-time", "at "))
@@ -187,9 +188,10 @@ routes:
     upstream: ${UPSTREAM}
 `,
 	}.YAML())
-	n.Get("/a")
+	n.Get("/a") // gives the page a breaker to show
 
 	p := openPage(t, "http://"+n.Admin+"/")
+	// The buttons of the breaker exist, so its row is drawn, but they are hidden.
 	p.waitFor("a breaker", `document.querySelector("#breakers button")`)
 	p.waitFor("no buttons", lacks("#breakers button"))
 	p.waitFor("the reason", has("#read-only", "admin.token"))
@@ -208,13 +210,13 @@ routes:
 	p.expectNoProblems()
 }
 
-// The page has a dark mode and never scrolls sideways.
+// The page never scrolls sideways, in any window and in both color schemes. The colors are only in the screenshots.
 func TestPageFitsEveryWindow(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
 
 	// Traffic, faults and a key fill every table.
-	c.send(100, "", "/users/1", "/users/2", "/catalog/7", "/search")
+	c.send(100, "", "/users/1", "/users/2", "/catalog/7", "/search") // exceeds the 30 an hour of /catalog/*
 	c.changeConfig()
 	c.openBreaker()
 	c.addKey()

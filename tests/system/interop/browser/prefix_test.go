@@ -60,7 +60,8 @@ func TestPageBehindLoadBalancer(t *testing.T) {
 	// The session is good for changes too.
 	p.click("#health-tab")
 	p.waitFor("three members", `document.querySelectorAll("#nodes tr").length === 3`)
-	for range 3 { // at each node
+	for range 3 { // as often as there are nodes, though the balancer decides which one gets a change
+		// Choose a mode that the first breaker does not have. Only "open" asks for a confirmation.
 		mode := eval[string](p, `document.querySelector('#breakers [aria-pressed="false"]').dataset.mode`)
 		p.run("override", chromedp.Click(`#breakers [data-mode="`+mode+`"]`))
 		if mode == "open" {
@@ -73,7 +74,7 @@ func TestPageBehindLoadBalancer(t *testing.T) {
 	}
 	p.expectNoProblems()
 
-	// The load balancer has really used every node.
+	// The load balancer has really used every node. 3 is an arbitrary minimum: the page was loaded five times.
 	for i := range requests {
 		if n := requests[i].Load(); n < 3 {
 			t.Errorf("node %d received %d requests, want at least 3", i, n)

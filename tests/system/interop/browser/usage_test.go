@@ -46,7 +46,9 @@ routes:
 
 	p := openPage(t, "http://"+node.Admin+"/")
 	p.logIn()
+	// The markup in the name must appear as text.
 	p.waitFor("the refusal in words", has("#refusals", "<b>initech</b>: monthly quota used up"))
+	// The rate of the plan default belongs to no route, so it must not get a row there.
 	p.waitFor("no plan among the routes", "!"+has("#routes", "plan default"))
 	// A quota is strict only below a million, and vip has exactly that.
 	p.waitFor("for whom the quota is strict", has("#routes", "strict except for vip"))
@@ -57,6 +59,7 @@ routes:
 	}
 
 	p.click("#customers-tab")
+	// It would have refused 10 requests, all of acme.
 	p.waitFor("the result of the shadow limit", has("#shadows", "10\tacme"))
 	// The columns are the plans. Only default has a rate, and the quota is 5 on default and 100 on pro.
 	p.waitFor("the plans",
@@ -90,13 +93,14 @@ routes:
 		t.Errorf("the download is %q, want %q", file, wantFile)
 	}
 
-	p.click("#usage button")
+	p.click("#usage button") // the first row: acme
 	p.waitFor("the number of the caller's plan", has("#caller-result", "40 of 100"))
 	p.waitFor("that the caller's quota is strict", has("#caller-result", "strict"))
 	p.screenshots("caller")
 	p.press(kb.Escape)
 	p.expectNoProblems()
 
+	// The usage is in Redis. Without it, a refresh must not leave stale numbers on the page.
 	redis.Stop()
 	p.click("#refresh")
 	p.waitFor("an error instead of the old list",
@@ -128,6 +132,7 @@ routes:
 	for _, number := range []string{"00", "64"} {
 		eval[bool](p, `(document.querySelector("#search").value = "", true)`)
 		p.click("#search")
+		// Both words must match: one the name, and one the claim, in any case.
 		p.press("shop org" + number)
 		p.waitFor("the key", has("#keys tr:only-child", "shop"+number))
 	}

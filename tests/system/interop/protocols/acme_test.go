@@ -210,14 +210,14 @@ func (c *acmeCluster) waitForSerial(t *testing.T, before string) (serial string)
 	return serial
 }
 
-// One node orders the certificate, any node answers the challenge, and all nodes have the same certificate. They keep
+// All nodes get the same certificate, although a load balancer decides which of them receives the challenge. They keep
 // it without the certificate authority and without Redis.
 func TestCertificatesFromACME(t *testing.T) {
 	t.Parallel()
 	c := startACMECluster(t, acmeOptions{lifetime: 24 * time.Hour}) // no renewal during the test
 	first := c.waitForSerial(t, "")
 
-	// Health checks name no domain.
+	// Health checks name no domain, and their handshake must succeed too.
 	conn, err := tls.Dial("tcp", c.nodes[0].Addr, &tls.Config{InsecureSkipVerify: true})
 	if err != nil || conn.Close() != nil {
 		t.Errorf("without a domain: %v", err)

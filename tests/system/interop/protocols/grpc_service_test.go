@@ -107,13 +107,14 @@ func TestGRPCCallsFollowAnAddress(t *testing.T) {
 	}
 
 	before := old.calls.Load()
-	for range 100 {
+	for range 100 { // an arbitrary sample, of which none may reach the old pod
 		callAndPing()
 	}
 	if late := old.calls.Load() - before; late > 0 {
 		t.Errorf("the old pod got %d calls after a minute", late)
 	}
 
+	// The stream has kept the old connection open. It ends cleanly, and then the gateway closes that connection.
 	closeErr := stream.CloseSend()
 	if _, err := stream.Recv(); closeErr != nil || !errors.Is(err, io.EOF) {
 		t.Errorf("the stream has ended with %v and %v", closeErr, err)
@@ -133,7 +134,7 @@ func TestHangingGRPCServerIsLeft(t *testing.T) {
 		_, err := client.EmptyCall(ctx, &testpb.Empty{})
 		return err
 	}
-	if err := call(testutil.Timeout); err != nil {
+	if err := call(testutil.Timeout); err != nil { // opens the connection to the old pod
 		t.Fatal(err)
 	}
 

@@ -92,6 +92,7 @@ routes:
 	}.YAML())
 
 	for name, conn := range map[string]*grpc.ClientConn{
+		// "direct" is the control, without a gateway.
 		"direct":     connect(t, clear),
 		"clear text": connect(t, gateway.Addr),
 		"TLS":        connectWith(t, secureGateway.Addr, credentials.NewTLS(&tls.Config{InsecureSkipVerify: true})),
@@ -231,6 +232,7 @@ routes:
 	if len(commands) == 0 {
 		t.Fatal("the guide has no commands")
 	}
+	// Each command of the guide sends "hello". It runs against this gateway, with the grpcurl of this module.
 	adapt := strings.NewReplacer(
 		"127.0.0.1:8080", gateway.Addr,
 		"grpcurl", "go tool grpcurl",
@@ -260,7 +262,7 @@ routes:
 	client := testpb.NewTestServiceClient(connect(t, gateway.Addr))
 
 	var messages []string
-	for range 4 {
+	for range 4 { // 3 failures open the breaker, and the fourth call meets it
 		_, err := client.EmptyCall(t.Context(), &testpb.Empty{})
 		messages = append(messages, status.Convert(err).Message())
 	}

@@ -32,8 +32,8 @@ routes:
 		Host:         host,
 		Port:         number,
 		Path:         "/",
-		Timeout:      5 * time.Second,
-		MaxHeaderLen: 4000,
+		Timeout:      5 * time.Second, // for each case; only slack
+		MaxHeaderLen: 4000,            // the default of h2spec's command
 		Strict:       true,
 	}
 
@@ -44,7 +44,7 @@ routes:
 		reportFailures(t, suite)
 	}
 
-	// The number shows that no case was skipped.
+	// These are all cases of this version of h2spec but the exception, so the number shows that none was skipped.
 	if passed != 145 {
 		t.Errorf("%d cases passed, want 145", passed)
 	}

@@ -180,12 +180,13 @@ func TestOpenAISDK(t *testing.T) {
 
 	// A stream without IncludeUsage hides its usage, so the gateway estimates a token for every 4 bytes
 	// (bytesPerToken). The prompt of 200 KB makes 50,000, which uses up the budget. The JSON around it and the events
-	// add a few.
+	// add a few; the 100 are slack for those.
 	if err := drain(client.Chat.Completions.NewStreaming(ctx, chat)); err != nil {
 		t.Fatal(err)
 	}
 	waitForUsage(t, node, 1_000_000, 1_000_100)
 
+	// The budget is used up, so the next call is refused.
 	err := calls[0]()
 	if refusal, ok := errors.AsType[*openai.Error](err); !ok || refusal.StatusCode != http.StatusTooManyRequests {
 		t.Errorf("got %v, want a 429", err)
@@ -196,6 +197,7 @@ func TestOpenAISDK(t *testing.T) {
 // input, 5,000 written to the cache, 40,000 read from it and 1,000 of output: 50,000 in all.
 func TestAnthropicSDK(t *testing.T) {
 	t.Parallel()
+	// The example is for OpenAI. Anthropic has another path, and another header for the provider's key.
 	node := startGuide(t,
 		"/v1/*", "/v1/messages",
 		`Authorization: "Bearer `, `X-Api-Key: "`,
@@ -221,7 +223,7 @@ func TestAnthropicSDK(t *testing.T) {
 	waitForUsage(t, node, 2*usage, 2*usage)
 
 	// With its default of two retries, the SDK must not sleep until the budget resets. The gateway prevents that with
-	// X-Should-Retry: false.
+	// X-Should-Retry: false. If the SDK slept, the minute would end the call with another error than the 429.
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	_, err := client.Messages.New(ctx, message, anthropicoption.WithMaxRetries(2))
@@ -234,6 +236,7 @@ func TestAnthropicSDK(t *testing.T) {
 // stream reports 49,001 tokens and then 50,000.
 func TestGeminiSDK(t *testing.T) {
 	t.Parallel()
+	// The example is for OpenAI. Gemini has other paths, and another header for the provider's key.
 	node := startGuide(t,
 		`"/v1/*"`, `["/v1/models/*", "/v1beta/*"]`,
 		`Authorization: "Bearer `, `X-Goog-Api-Key: "`)
