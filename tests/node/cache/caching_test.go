@@ -8,7 +8,7 @@ import (
 )
 
 // A cache in front of the gateway may store what a route allows, but never an error. Otherwise, one client could
-// replace a page for everybody.
+// replace a page for everybody. So the route's rules for caching headers skip errors; its other rules (X-Own) do not.
 func TestCachesDoNotStoreErrors(t *testing.T) {
 	t.Parallel()
 	login := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
@@ -60,7 +60,9 @@ routes:
 		expires:         "Fri, 01 Jan 2100 00:00:00 GMT",
 	})
 	f("/missing", 404, caching{cacheControl: "private"}) // as the upstream wants
+	// The redirect to the login is for this client only, whatever max-age the authorization service has sent.
 	f("/private", 301, caching{cacheControl: "no-store"})
+	// Nor may a built-in endpoint be stored, or an error of the gateway itself.
 	if got := node.Get("/ready").Header.Get("Cache-Control"); got != "no-store" {
 		t.Errorf("/ready: got Cache-Control: %s, want no-store", got)
 	}

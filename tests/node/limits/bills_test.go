@@ -28,7 +28,7 @@ func expectBill(t *testing.T, node *harness.Node, user string, want bill) {
 }
 
 // One request costs 5,000, and ten report no cost. Each of those ten costs the configured cost, and not an average of
-// the earlier ones.
+// the earlier ones. The breaker is off, so that the failures of /broken cannot open it.
 func TestBillDoesNotDependOnTheOrderOfRequests(t *testing.T) {
 	t.Parallel()
 	respond := func(w http.ResponseWriter, r *http.Request) {
@@ -110,7 +110,7 @@ routes:
 	release := nodetest.HoldRequest(t, node, upstream, "/running", ann...)
 	defer release()
 
-	expectBill(t, node, "ann", bill{requests: 1, used: 5000 + 1})
+	expectBill(t, node, "ann", bill{requests: 1, used: 5000 + 1}) // the held request has not finished
 }
 
 func TestBytesFromTheCacheAreBilled(t *testing.T) {
@@ -127,7 +127,7 @@ routes:
 		w.Header().Set("Cache-Control", "public, max-age=600")
 		_, _ = w.Write(make([]byte, 10_000))
 	})
-	node.Get("/file", bearer(t, claims{"sub": "ann"})...)
+	node.Get("/file", bearer(t, claims{"sub": "ann"})...) // fills the cache
 	expectBill(t, node, "ann", bill{requests: 1, used: 10_000})
 
 	// Five hits use up bob's quota.

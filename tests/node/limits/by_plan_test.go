@@ -55,7 +55,7 @@ routes:
 	f("a claim in a list", bearer(t, claims{"groups": []string{"a", "gold"}}), "pro")
 	f("the first match wins", inOffice(bearer(t, claims{"groups": "premium"})), "pro")
 	f("all conditions hold", inOffice(bearer(t, admin)), "staff")
-	f("only one condition holds", bearer(t, admin), "default")
+	f("only one condition holds", bearer(t, admin), "default") // an admin, but outside the office
 	f("an issuer", []string{"X-API-Key", "key"}, "machines")
 	f("anonymous in the office", inOffice(nil), "office")
 
@@ -63,7 +63,7 @@ routes:
 	f("a group with a comma", bearer(t, claims{"groups": []string{"x,premium"}}), "default")
 	f("a group with a longer name", bearer(t, claims{"groups": "not-premium"}), "default")
 	f("headers", append(bearer(t, nil), "Plan", "pro", "X-Plan", "pro", "Groups", "premium"), "default")
-	f("a forged address", []string{"X-Forwarded-For", "10.1.2.3, 203.0.113.9"}, "")
+	f("a forged address", []string{"X-Forwarded-For", "10.1.2.3, 203.0.113.9"}, "") // the last entry counts
 	const otherSecret = "not the secret of the gateway, but long"
 	forged := harness.SignToken(t, "HS256", otherSecret, claims{"sub": "x", "plan": "pro"})
 	f("a forged token", []string{"Authorization", "Bearer " + forged}, "")
@@ -140,6 +140,7 @@ routes:
 	f("a claim beats the plan", bearer(t, claims{"sub": "nina", "plan": "pro", "rate": 4}), 2*4)
 	f("a claim beats unlimited", bearer(t, claims{"sub": "nico", "plan": "office", "rate": 1}), 2*1)
 
+	// An unlimited plan is never rejected, and gets no header that names a limit.
 	unlimited := bearer(t, claims{"sub": "olga", "plan": "office"})
 	expectStatuses(t, node, "/a", 10, "10×200", unlimited...)
 	nodetest.CheckHeaders(t, "unlimited", node.Get("/a", unlimited...).Header, map[string]string{
@@ -284,7 +285,8 @@ routes:
 	// by_plan still applies to the route's own limit.
 	expectStatuses(t, node, "/invoice", 4, "3×200 1×429", ann...)
 
-	// The upstream may serve these requests like those on a route with plans, so they must not be free.
+	// Each of these matches a route with plans: off, but the upstream may serve it like /api or a report, which are
+	// metered. So it is refused: with 400 for an ambiguous path, and with 405 for another method.
 	for line, want := range map[string]int{
 		"GET /api/":                 400,
 		"GET /API":                  400,

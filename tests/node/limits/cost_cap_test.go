@@ -25,12 +25,13 @@ func TestOnlyReportedCostsAreCapped(t *testing.T) {
 	})
 
 	node.Get("/a")
-	nodetest.WaitForLog(t, node, `"path":"/a"`)
+	nodetest.WaitForLog(t, node, `"path":"/a"`) // the costs are settled by then
 
 	used := func(limit string) int { return nodetest.LimitOf(t, node, limit, "127.0.0.1").Used }
 	if got := used("traffic"); got != 180_000 {
 		t.Errorf("%d bytes are billed, want all 180000", got)
 	}
+	// The upstream's sleep alone is twice this quota. A busy machine adds any amount.
 	if got := used("time"); got < 20 {
 		t.Errorf("%d ms are billed, want at least 20", got)
 	}

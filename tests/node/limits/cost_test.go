@@ -29,6 +29,7 @@ func TestDisconnectingDoesNotAvoidTheCost(t *testing.T) {
 			server: "write_timeout_ms: 60000",
 			client: func(t *testing.T, node *harness.Node) {
 				conn, response := nodetest.Dial(t, node, request)
+				// Wait for the first event.
 				if _, err := response.ReadString('{'); err != nil {
 					t.Fatal(err)
 				}
@@ -40,7 +41,7 @@ func TestDisconnectingDoesNotAvoidTheCost(t *testing.T) {
 			server: "write_timeout_ms: 200",
 			client: func(t *testing.T, node *harness.Node) {
 				conn, _ := nodetest.Dial(t, node, "")
-				_ = conn.(*net.TCPConn).SetReadBuffer(4096)
+				_ = conn.(*net.TCPConn).SetReadBuffer(4096) // so that the node's writes soon block, and time out
 				fmt.Fprint(conn, request)
 			},
 		},
@@ -57,7 +58,7 @@ func TestDisconnectingDoesNotAvoidTheCost(t *testing.T) {
 				if _, err := io.ReadFull(resp.Body, make([]byte, 5)); err != nil {
 					t.Error(err)
 				}
-				_ = resp.Body.Close()
+				_ = resp.Body.Close() // before the end of the body, this resets the stream
 			},
 		},
 	}

@@ -37,7 +37,8 @@ routes: [{path: "/*", upstream: "${UPSTREAM}", timeout_ms: 600000, retry: {attem
 	nodetest.WaitForLog(t, node, `"status":499`, `"tries":1`)
 }
 
-// The client's FIN is stuck behind the body, which nobody reads while the request is in the queue.
+// A client sends a body and leaves while its request is queued. Its FIN is stuck behind the body, which nobody reads
+// during the wait. The gateway must still notice it, log a 499, and neither forward nor charge the request.
 func TestQueuedUploadOfDisconnectedClientIsNotForwarded(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)

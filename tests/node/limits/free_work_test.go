@@ -20,7 +20,8 @@ type freeWorkCase struct {
 	wantWarning bool
 }
 
-// check sends the request twice, and looks for a configuration warning that contains the text.
+// check sends the request twice, and expects wantStatus for the second. The node must have a configuration warning that
+// contains the text if wantWarning is set, and otherwise none.
 func (c freeWorkCase) check(t *testing.T, warning string, headers ...string) {
 	t.Helper()
 	node, _ := nodetest.Start(t, `
@@ -63,6 +64,7 @@ func TestWarningAboutNearMissesOfQuotas(t *testing.T) {
 			request: "X /a", wantStatus: 200, wantWarning: true,
 		},
 		{
+			// A route for OPTIONS does not show that the upstream tells GET from POST.
 			name: "route for preflights",
 			config: `routes:
   - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}
@@ -78,6 +80,7 @@ func TestWarningAboutNearMissesOfQuotas(t *testing.T) {
 			request: "POST /export", wantStatus: 200, wantWarning: true,
 		},
 		{
+			// PHP serves /a.php/x with the script /a.php.
 			name: "path info",
 			config: `routes:
   - {path: /a.php, auth_required: true, rate_limit: *quota}
@@ -85,6 +88,7 @@ func TestWarningAboutNearMissesOfQuotas(t *testing.T) {
 			request: "GET /a.php/x", wantStatus: 200, wantWarning: true,
 		},
 		{
+			// The broader route asks for more, so it avoids no access rule. The caller has both scopes.
 			name: "more scopes",
 			config: `routes:
   - {path: /export, methods: [GET], auth_required: true, require: {scope: a}, rate_limit: *quota}
@@ -92,6 +96,7 @@ func TestWarningAboutNearMissesOfQuotas(t *testing.T) {
 			request: "POST /export", wantStatus: 200, wantWarning: true,
 		},
 		{
+			// The caller has the plan default, which counts nothing.
 			name: "plan without a quota",
 			config: `routes:
   - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}
@@ -161,6 +166,7 @@ plans: {default: *quota}`,
 			request: "POST /export", wantStatus: 405,
 		},
 		{
+			// The broader route would avoid the plan's rate.
 			name: "guard by plans",
 			config: `routes:
   - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}
@@ -169,6 +175,7 @@ plans: {default: {rps: 9}}`,
 			request: "POST /export", wantStatus: 405,
 		},
 		{
+			// The broader route would avoid the limit on failed logins.
 			name: "guard by lockout",
 			config: `routes:
   - {path: /export, methods: [GET], rate_limit: [*quota, {rps: 9, cost_from: "status:401"}]}
@@ -178,6 +185,7 @@ plans: {default: {rps: 9}}`,
 
 		// The request is meant to be free.
 		{
+			// The POST goes to the default upstream, which is not the metered one.
 			name: "other upstream",
 			config: `routes:
   - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota, upstream: "http://127.0.0.1:1"}
@@ -185,6 +193,7 @@ plans: {default: {rps: 9}}`,
 			request: "POST /export", wantStatus: 200,
 		},
 		{
+			// In this case and the next, the operator has written a route for exactly this request.
 			name: "free methods",
 			config: `routes:
   - {path: /export, methods: [GET], auth_required: true, rate_limit: *quota}
@@ -201,6 +210,7 @@ plans: {default: {rps: 9}}`,
 			request: "GET /a.php/x", wantStatus: 200,
 		},
 		{
+			// Only writing is metered, and a GET is not taken for a POST.
 			name: "free reading",
 			config: `routes:
   - {path: /a, methods: [POST], auth_required: true, rate_limit: *quota}
@@ -229,6 +239,7 @@ routes: [{path: /a, auth_optional: true}]`,
 			request: "GET /a", wantStatus: 200, wantWarning: true,
 		},
 		{
+			// This limit rejects nothing. Those of the next two cases bound the load, but not what a caller gets.
 			name: "shadow limit",
 			config: `
 plans: {default: *quota}
@@ -251,6 +262,7 @@ routes: [{path: /a, auth_optional: true}]`,
 			request: "GET /a", wantStatus: 200, wantWarning: true,
 		},
 		{
+			// The test's client is not in this range, so it has no plan.
 			name: "plan for an office",
 			config: `
 plans: {default: *quota}
@@ -259,6 +271,7 @@ routes: [{path: /a, auth_optional: true}]`,
 			request: "GET /a", wantStatus: 200, wantWarning: true,
 		},
 		{
+			// In this case and the next two, an anonymous caller gets only one request.
 			name: "the limit that the warning advises",
 			config: `
 plans: {default: *quota}
@@ -282,6 +295,7 @@ routes: [{path: /a, auth_optional: true}]`,
 			request: "GET /a", wantStatus: 429,
 		},
 		{
+			// In this case and the next, users have no limit either, so there is nothing to escape.
 			name: "free route",
 			config: `
 plans: {default: *quota}

@@ -15,6 +15,7 @@ routes: [{path: "/slow", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day
 `, "max_in_flight: 1")
 	release := nodetest.HoldRequest(t, node, upstream, "/slow") // fills the node, and takes the first token
 
+	// If these were charged, they would use up the one token that is left.
 	for range 3 {
 		resp := node.Get("/slow")
 		resp.CheckProblem(t, 503, "overloaded")

@@ -13,6 +13,7 @@ import (
 )
 
 // A body is sent again only if the gateway could keep it. Otherwise the log names the setting that has prevented that.
+// The upstream answers every try with 503, and breaker.failures is high enough for the breaker to stay closed.
 func TestLargeBodiesAreRetried(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, `
@@ -138,6 +139,7 @@ routes:
 	nodetest.Reload(t, node, nodetest.ConfigFile(strings.ReplaceAll(routes, "key-of-backup", "key-of-today")))
 	checkBackup(node.Get("/a?q=2"), "key-of-today 2")
 
+	// The admin port shows the names of the headers, but no key. All keys begin with "key-of".
 	shown := node.AdminRequest("GET", "/config", "").Body
 	if !strings.Contains(shown, "Api-Key") {
 		t.Errorf("/config lacks the name of the header Api-Key: %s", shown)
@@ -161,7 +163,7 @@ routes:
 `)
 	gzipped := []string{"Content-Encoding", "gzip"}
 
-	// The requests of one team follow each other.
+	// The requests of one team follow each other, and their costs add up. The headers are those of the request.
 	tests := []struct {
 		team         string
 		requestBytes int
@@ -170,10 +172,13 @@ routes:
 		response     string
 		wantCost     int
 	}{
+		// A cheap first request does not lower the cost of later ones, be they large or small.
 		{team: "tiny", requestBytes: 10, response: `{"usage":{"total_tokens":1}}`, wantCost: 1},
 		{team: "tiny", requestBytes: 200_000, response: `{"a": 1}`, wantCost: 100},
 		{team: "tiny", requestBytes: 10, response: `{}`, wantCost: 100},
+		// A usage of 0 is not credible.
 		{team: "zeros", requestBytes: 4000, response: `{"usage":{"total_tokens":0}}`, wantCost: 100},
+		// Neither the length of a response nor the compression of a request changes the cost.
 		{team: "long", response: `"` + strings.Repeat("a", 99_998) + `"`, wantCost: 100},
 		{team: "compressed", requestBytes: 50, headers: gzipped, response: `{}`, wantCost: 100},
 		{team: "compressed", requestBytes: 50, headers: gzipped, response: `{"usage":{"total_tokens":7}}`, wantCost: 7},
@@ -185,6 +190,7 @@ routes:
 		},
 		// A request that the upstream rejects is free.
 		{team: "array", requestBytes: 200_000, status: 400, response: `{}`, wantCost: 0},
+		// A POST is charged even without a body.
 		{team: "bodiless", headers: gzipped, response: `{}`, wantCost: 100},
 	}
 	totals := map[string]int{} // by team

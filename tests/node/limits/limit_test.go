@@ -80,10 +80,10 @@ routes:
 	}{
 		{path: paths[0], claim: 900, wantLimit: 900},
 		{path: paths[0], claim: 5, wantLimit: 5},
-		{path: paths[0], claim: nil, wantLimit: 60},
+		{path: paths[0], claim: nil, wantLimit: 60}, // no claim is not an invalid one
 
-		{path: paths[0], claim: 10_000_000, wantLimit: 60 * maxRPS},
-		{path: "/burst", claim: 10_000_000, wantLimit: 2 * maxRPS}, // the burst is twice the rate
+		{path: paths[0], claim: 10_000_000, wantLimit: 60 * maxRPS}, // the limit is per minute
+		{path: "/burst", claim: 10_000_000, wantLimit: 2 * maxRPS},  // the burst is twice the rate
 		{path: "/quota", claim: int64(1) << 62, wantLimit: maxQuota},
 		{path: "/quota", claim: strings.Repeat("9", 30), wantLimit: maxQuota},
 		{path: "/permits", claim: 10_001, wantLimit: maxConcurrency},
@@ -114,6 +114,7 @@ routes:
 	}
 }
 
+// The route keeps its name, but gets another position, path, method and limit, and a larger monthly quota.
 func TestQuotaOfNamedRouteSurvivesChanges(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `
@@ -184,12 +185,13 @@ routes:
 
 	f("/cost", "2×200 8×429")  // 10 tokens at a cost of 4
 	f("/both", "3×200 7×429")  // the smaller limit denies
-	f("/login", "2×200 8×429") // without a user, the key is the address, in a bucket of its own
+	f("/login", "2×200 8×429") // without a user, the limit login counts by address; its 2 end before the 6
 
 	// Limits of one name share their buckets.
 	f("/a", "3×200 7×429")
 	f("/b", "10×429")
 
+	// A shadow limit rejects nothing. The log names it by its route, key and period.
 	f("/shadow", "10×200")
 	nodetest.WaitForLog(t, node, `"limit_shadow":"/shadow|ip/day"`)
 }

@@ -78,6 +78,7 @@ func TestMemoryBudgetFollowsTheMemoryLimit(t *testing.T) {
 			wantBudget: budget{inFlight: 2048, bufferedMiB: 512, cacheMiB: 64},
 		},
 		{
+			// 98 + 64 + 256 MiB, and 200 MiB for 2,048 requests, are more than 512.
 			name:       "too large a cache",
 			server:     []string{"max_cache_bytes: 268435456"},
 			route:      cachedRoute,
@@ -149,6 +150,7 @@ func TestMemoryBudgetFollowsTheMemoryLimit(t *testing.T) {
 			want := fmt.Sprintf(`"max_in_flight":%d,"max_buffered_bytes":%d,"max_cache_bytes":%d`,
 				test.wantBudget.inFlight, test.wantBudget.bufferedMiB*MiB, test.wantBudget.cacheMiB*MiB)
 			nodetest.WaitForLog(t, gateway, "memory budget", `"level":"`+test.wantLevel+`"`, want)
+			// A reload of the same file must lower the defaults in the same way.
 			if err := gateway.Gateway.Reload(); err != nil {
 				t.Errorf("a reload does not arrive at the same defaults: %v", err)
 			}

@@ -42,12 +42,14 @@ func TestLimitsInOneHeaderHaveDifferentNames(t *testing.T) {
 			want:        []string{`"header";q=1, "header-2";q=2, "header-3";q=3`},
 		},
 		{
+			// The route's limit rejects the second request. The 429 shows only that limit, with the same number.
 			name:        "the same in a 429",
 			plans:       `plans: {default: [], pro: [{rate: 9, per: day}]}`,
 			routeLimits: `[{key_by: user, rate: 1, per: day}]`,
 			want:        []string{`"user-day-2";q=1, "user-day";q=9`, `"user-day-2";q=1`},
 		},
 		{
+			// The plan's shadow limit is not shown, so it takes no name.
 			name:        "a shadow limit changes nothing",
 			plans:       `plans: {default: [{rps: 9, shadow: true}]}`,
 			routeLimits: `[{key_by: user, rps: 1}]`,

@@ -12,7 +12,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-// expectOwnUsage checks the response of a usage route. Each quota is described as "calls: 1 of 3, 2 left".
+// expectOwnUsage checks that the response of a usage route is a 200 with no-store, and has this plan and these quotas.
+// Each quota is described as "calls: 1 of 3, 2 left", and must reset in the future.
 func expectOwnUsage(t *testing.T, resp harness.Response, wantPlan string, wantQuotas ...string) {
 	t.Helper()
 	var usage struct {
@@ -39,7 +40,8 @@ func expectOwnUsage(t *testing.T, resp harness.Response, wantPlan string, wantQu
 	nodetest.CheckHeaders(t, "the usage", resp.Header, map[string]string{"Cache-Control": "no-store"})
 }
 
-// The route /usage lists the quotas to show; user-quota-day is the name that the quota of a plan gets by default.
+// The route /usage lists the quotas to show; user-quota-day is the name that the quota of a plan gets by default. The
+// unnamed quota of /api is never shown. The public Cache-Control of the defaults must not apply to a usage.
 func TestCallersSeeOnlyTheirOwnUsage(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `
@@ -80,6 +82,7 @@ routes:
 			wantQuotas: []string{"calls: 0 of 3, 3 left", "team: 3 of 100, 97 left"},
 		},
 		{
+			// The quota team counts cid by address. Others may share that, so it is not shown.
 			name:       "without the claim org",
 			caller:     claims{"sub": "cid"},
 			requests:   2,
@@ -99,6 +102,7 @@ routes:
 			wantQuotas: []string{"calls: 3 of 50, 47 left"},
 		},
 		{
+			// Ann's 3 earlier calls still count, but not for the quota of her new plan. null stands for unlimited.
 			name:       "an upgrade to unlimited",
 			caller:     claims{"sub": "ann", "plan": "pro"},
 			requests:   2,
@@ -112,6 +116,7 @@ routes:
 			wantQuotas: []string{"calls: 5 of 3, 0 left"},
 		},
 		{
+			// The plan's quota of 1 rejects nothing, so both requests count.
 			name:       "a shadow quota",
 			caller:     claims{"sub": "dan", "plan": "soft"},
 			requests:   2,
@@ -126,7 +131,7 @@ routes:
 
 			expectOwnUsage(t, node.For(t).Get("/usage", caller...), step.wantPlan, step.wantQuotas...)
 
-			// Asking for ann's usage changes nothing.
+			// Naming ann in the query and the headers still gives the caller's own usage.
 			asAnn := slices.Concat(caller, []string{"X-User-ID", "ann", "Org", "acme"})
 			resp := node.For(t).Get("/usage?key=ann&user=ann&org=acme", asAnn...)
 			expectOwnUsage(t, resp, step.wantPlan, step.wantQuotas...)
@@ -155,5 +160,5 @@ routes:
 	// Only the request with the session is ann's, and only the service can name her.
 	const noPlan = ""
 	expectOwnUsage(t, node.Get("/usage", "Cookie", "session=1"), noPlan, "calls: 1 of 3, 2 left")
-	node.Get("/usage", "X-User", "ann").CheckProblem(t, 403, "forbidden")
+	node.Get("/usage", "X-User", "ann").CheckProblem(t, 403, "forbidden") // the service names nobody
 }

@@ -57,11 +57,12 @@ routes:
 	f("/a", "2×200 4×429", bearer(t, claims{"sub": "bob", "plan": "unknown"})...) // the default plan
 	node.Get("/a", bearer(t, claims{"sub": "bob"})...).CheckProblem(t, 429, "quota-exceeded")
 
-	f("/a", "4×200 2×429", "X-API-Key", "key") // the burst of pro ends before its quota
-	f("/a", "6×200", bearer(t, claims{"sub": "cem", "plan": "free"})...)
-	f("/b", "6×200") // without a user, there is no plan
+	f("/a", "4×200 2×429", "X-API-Key", "key")                           // the burst of pro ends before its quota
+	f("/a", "6×200", bearer(t, claims{"sub": "cem", "plan": "free"})...) // a plan without limits
+	f("/b", "6×200")                                                     // without a user, there is no plan
 
-	// A response describes both limits of the plan. The burst of 4 refills in four days.
+	// A response describes both limits of the plan: q is the size, w the window in seconds, and r what is left after
+	// this request. The burst of 4 refills in four days.
 	resp := node.Get("/a", bearer(t, claims{"sub": "dan", "plan": "pro"})...)
 	nodetest.CheckHeaders(t, "a first request", resp.Header, map[string]string{
 		"RateLimit-Policy": `"user-day";q=4;w=345600, "user-quota-day";q=5;w=86400`,
@@ -122,6 +123,7 @@ routes:
 		}
 	}
 
+	// The limits of all plans share an ID for each key and period. JSON numbers are decoded as floats.
 	f("plan|user/quota-month", "paul", usage{Used: 1.0, Capacity: 1000.0, Remaining: 999.0})
 	f("plan|user/quota-day", "paul", usage{Used: 1.0, Capacity: 7.0, Remaining: 6.0}) // all plans agree
 
@@ -180,6 +182,7 @@ routes:
 			parts: []string{`{"usage": {"total_tokens": 99999999999999999999}}`},
 			want:  1000, // at most the whole quota
 		},
+		// No cost is known: it is negative, missing, or in a response that is not JSON.
 		{route: "json", parts: []string{`{"usage": {"total_tokens": -42}}`}, want: 10},
 		{route: "json", parts: []string{`{"text": "hi"}`}, want: 10},
 		{route: "json", contentType: "text/plain", parts: []string{`{"usage": {"total_tokens": 42}}`}, want: 10},

@@ -59,6 +59,7 @@ func TestQueueOfOneCaller(t *testing.T) {
 	}
 
 	_ = enqueue(t, node).Close() // the queue has room again
+	// Only ann's first request and bob's were forwarded.
 	if got := upstream.Count(); got != 2 {
 		t.Errorf("the upstream got %d requests, want 2", got)
 	}
@@ -84,7 +85,7 @@ routes:
 		t.Errorf("got status %d while another caller waits, want 200", got)
 	}
 
-	// A request in progress does take the only permit.
+	// A request in progress does take the only permit. This one has no X-Caller, so it uses neither caller's tokens.
 	release := nodetest.HoldRequest(t, node, upstream, "/day")
 	node.Get("/day", "X-Caller", "bob").CheckProblem(t, 429, "concurrency-exceeded")
 	release().CheckStatus(t, "the request with the permit", 200)
@@ -131,7 +132,7 @@ routes:
 
 			// Ann's first request has one of the two shared permits. Her second one waits for her plan's permit.
 			release := nodetest.HoldRequest(t, node, upstream, "/gpu", "Authorization", ann)
-			upstream.Handle(nil)
+			upstream.Handle(nil) // further requests are answered at once
 			second := make(chan harness.Response)
 			go func() { second <- node.Get("/gpu", "Authorization", ann) }()
 			testutil.Eventually(t, "a request waits", nodetest.IsWaiting(node, 1))
@@ -147,6 +148,7 @@ routes:
 		})
 	}
 
+	// The shared limit without a queue of its own, and with one.
 	f("{key_by: global, concurrency: 2}")
 	f("{key_by: global, concurrency: 2, wait_ms: 500}")
 }

@@ -69,7 +69,7 @@ func TestQuotaChargesWhatWasSentOrServed(t *testing.T) {
 		wantStatuses string
 		wantQuota    int
 	}{
-		// These are refunded.
+		// These are refunded: the client gets an error, and no upstream has received the request.
 		{name: "refused", route: `{path: /a, upstream: "http://127.0.0.1:1"}`, wantStatuses: "2×502"},
 		{name: "refused with HTTP2", route: `{path: /a, upstream: "h2c://127.0.0.1:1"}`, wantStatuses: "2×502"},
 		{
@@ -83,6 +83,7 @@ func TestQuotaChargesWhatWasSentOrServed(t *testing.T) {
                      breaker: {failures: 1, failure_ratio: 1, open_ms: 600000}}`,
 			wantStatuses: "1×502 1×503",
 		},
+		// The upstream at ADDR speaks no TLS.
 		{name: "failed handshake", route: `{path: /a, upstream: "https://${ADDR}"}`, wantStatuses: "2×502"},
 		{
 			name:  "WebSocket",
@@ -115,6 +116,7 @@ func TestQuotaChargesWhatWasSentOrServed(t *testing.T) {
 			wantStatuses: "2×503",
 		},
 		{
+			// Only the first request is charged.
 			name: "a later limit rejects the second request",
 			route: `{path: /a, upstream: "${UPSTREAM}", middleware: [next],
                      rate_limit: {key_by: "header:A", rate: 1, per: day}}`,
@@ -122,7 +124,7 @@ func TestQuotaChargesWhatWasSentOrServed(t *testing.T) {
 			wantQuota:    1,
 		},
 
-		// These are charged.
+		// These are charged: an upstream has received the request, or it was served without one.
 		{name: "forwarded", route: `{path: /a, upstream: "${UPSTREAM}"}`, wantStatuses: "2×200", wantQuota: 2},
 		{
 			name:         "cache hit",
@@ -175,7 +177,7 @@ func TestQuotaIsRefundedIfUpstreamIsUnreachable(t *testing.T) {
 		node, _ := startMetered(t, `{path: /a, upstream: "`+url+`", timeout_ms: 50}`)
 
 		// The first request runs into the route's timeout, and the second into its own gRPC deadline: 10m means 10 ms.
-		// The rate counts both.
+		// With the unresolvable name, both fail at once. The rate counts both.
 		node.Get("/a")
 		harness.Request(t, http.MethodPost, node.URL("/a"), "\x00\x00\x00\x00\x00",
 			"Content-Type", "application/grpc-web", "Grpc-Timeout", "10m")

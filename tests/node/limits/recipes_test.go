@@ -64,7 +64,7 @@ func TestRecipeForMCPHoldsWithAnyToolName(t *testing.T) {
 		token := nodetest.TokenWith(t, map[string]any{"sub": user})
 
 		served := 0
-		for call := range 60 {
+		for call := range 60 { // any number above 20; the clock stands still
 			headers := append(headersOf(call), "Authorization", token)
 			if harness.Request(t, http.MethodPost, node.URL("/mcp"), body, headers...).Status == http.StatusOK {
 				served++

@@ -18,6 +18,7 @@ func TestBucketIsChargedOnceWithHighestCost(t *testing.T) {
 	t.Parallel()
 	// Each configuration uses the limit in two places.
 	configs := map[string]string{
+		// The second route is a variant of the first, and the requests get the limits of both.
 		"variant": `
 routes:
   - {path: /a, rate_limit: %s}
@@ -65,12 +66,14 @@ routes: [{path: /a, rate_limit: %s, middleware: [next]}]`,
 			wantAdmitted: 5,
 		},
 		{
+			// The upstream reports 2, which is charged once.
 			name:         "a reported cost",
 			first:        `{name: shared, key_by: ip, quota: 10, per: month, cost_from: "header:X-Cost", cost: 2}`,
 			second:       `{name: shared, key_by: ip, quota: 10, per: month, cost_from: "header:X-Cost", cost: 1}`,
 			wantAdmitted: 5,
 		},
 		{
+			// The response has no usage, so the higher configured cost stays.
 			name:         "an unknown cost",
 			first:        `{name: shared, key_by: ip, quota: 10, per: month, cost_from: llm_tokens, cost: 5}`,
 			second:       `{name: shared, key_by: ip, quota: 10, per: month, cost_from: llm_tokens, cost: 1}`,
@@ -83,6 +86,7 @@ routes: [{path: /a, rate_limit: %s, middleware: [next]}]`,
 			wantAdmitted: 2,
 		},
 		{
+			// The requests follow each other. One that needed two permits would be rejected.
 			name:         "one permit is enough",
 			first:        `{name: shared, key_by: ip, concurrency: 1}`,
 			second:       `{name: shared, key_by: ip, concurrency: 1}`,

@@ -30,7 +30,7 @@ func startBudget(t *testing.T, contentType, response string) *harness.Node {
 // tokenCost is what a request has been charged, and how often the metric has counted its cost as unknown.
 type tokenCost struct{ tokens, unknown int }
 
-// expectTokens checks what the only request of a node has cost.
+// expectTokens waits until the only request of a node is logged, and checks what it has cost.
 func expectTokens(t *testing.T, node *harness.Node, want tokenCost) {
 	t.Helper()
 	nodetest.WaitForLog(t, node, `"bytes_out"`)
@@ -84,6 +84,7 @@ func TestUsageIsUnderstoodOrCountedAsUnknown(t *testing.T) {
 
 	// A stream without one costs an estimate: a token for four bytes of the prompt, and one for each event.
 	f(events, "data: {}\n\n", tokenCost{tokens: promptBytes/4 + 1, unknown: 1})
+	// The gateway cannot read Bedrock's binary stream, so it counts no events.
 	f("application/vnd.amazon.eventstream", "\x00\x00", tokenCost{tokens: promptBytes / 4, unknown: 1})
 }
 
@@ -99,6 +100,7 @@ func TestStoredResponseIsNotChargedAgain(t *testing.T) {
 		headers    []string
 		wantTokens int
 	}{
+		// These are free. The gateway knows the parameters of the second one to be options; any other may be a prompt.
 		{name: "read", method: "GET", url: "/a"},
 		{name: "options", method: "GET", url: "/a?api-version=1&stream=true&starting_after=4&include%5B%5D=a"},
 
@@ -133,8 +135,8 @@ func TestResultOfBackgroundJobIsCharged(t *testing.T) {
 	for body, want := range map[string]int{
 		`{"background": true, "usage": {"total_tokens": 2527}}`:                 2527,
 		`{"response": {"background": true, "usage": {"total_tokens": 2527}}}`:   2527,
-		`{"background": true, "status": "queued", "usage": null}`:               0,
-		`{"background": false, "store": true, "usage": {"total_tokens": 2527}}`: 0,
+		`{"background": true, "status": "queued", "usage": null}`:               0, // no result yet
+		`{"background": false, "store": true, "usage": {"total_tokens": 2527}}`: 0, // only a stored response
 	} {
 		t.Run(body, func(t *testing.T) {
 			t.Parallel()

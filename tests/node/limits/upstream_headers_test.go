@@ -12,8 +12,8 @@ import (
 // upstream's headers stay if they report fewer, or if they come with a 429 and a valid count.
 func TestTighterLimitOfUpstreamIsKept(t *testing.T) {
 	t.Parallel()
-	type headers = map[string]string // "|" separates the lines of a header, and "" is a missing one
-	const ownState = `"ip";r=149;t=1`
+	type headers = map[string]string  // "|" separates the lines of a header, and "" is a missing one
+	const ownState = `"ip";r=149;t=1` // t is the seconds until the bucket is full, rounded up
 	own := headers{"X-RateLimit-Limit": "150", "X-RateLimit-Remaining": "149", "RateLimit": ownState}
 	const list = `"month";r=9000|"day";r=900, "ip"; r=5;t=30`
 
@@ -42,6 +42,7 @@ func TestTighterLimitOfUpstreamIsKept(t *testing.T) {
 			want:       own,
 		},
 		{
+			// The upstream's X-RateLimit headers are not mixed with the gateway's. It has sent no RateLimit.
 			name:       "exhausted",
 			status:     429,
 			ofUpstream: headers{"X-RateLimit-Remaining": "0", "X-RateLimit-Reset": "30"},
@@ -53,6 +54,7 @@ func TestTighterLimitOfUpstreamIsKept(t *testing.T) {
 			},
 		},
 		{
+			// 500 is more than 149, but it comes with a 429.
 			name:       "too few tokens for the request",
 			status:     429,
 			ofUpstream: headers{"X-RateLimit-Remaining": "500"},
@@ -65,12 +67,14 @@ func TestTighterLimitOfUpstreamIsKept(t *testing.T) {
 			want:       headers{"X-RateLimit-Remaining": "5.0"},
 		},
 		{
+			// The smallest count in the list, r=5, decides. The gateway adds no headers that would contradict it.
 			name:       "list",
 			status:     200,
 			ofUpstream: headers{"RateLimit": list},
 			want:       headers{"RateLimit": list, "RateLimit-Policy": "", "X-RateLimit-Remaining": ""},
 		},
 		{
+			// This case and the next use older drafts of the IETF's RateLimit headers.
 			name:       "draft 7",
 			status:     200,
 			ofUpstream: headers{"RateLimit": "limit=10, remaining=5, reset=30"},
@@ -124,7 +128,8 @@ routes:
 	}
 }
 
-// One request in progress is an eighth of the concurrency, but only a hundredth of the rate.
+// One request in progress is an eighth of the concurrency, but only a hundredth of the rate. Although the concurrency
+// is thus the tighter limit, X-RateLimit-Limit has its number only in its own 429.
 func TestXRateLimitNamesConcurrencyOnlyIfItRefuses(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, `

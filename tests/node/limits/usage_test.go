@@ -51,7 +51,8 @@ routes:
 	statuses(node, "/ann", 20, bearer(t, claims{"sub": "ann"})...) // the last 8 are rejected anyway
 	statuses(node, "/bob", 2, bearer(t, claims{"sub": "bob"})...)
 
-	// The enforced limit admits 12 requests of ann, and 2 of bob. A shadow limit counts those above its own number.
+	// The enforced limit admits 12 requests of ann, and 2 of bob. A shadow limit counts those above its own number,
+	// and lists the latest caller first. The enforced limit has no result.
 	small := shadowResult{Rejected: (12 - 1) + (2 - 1), Callers: []string{"bob", "ann"}}
 	medium := shadowResult{Rejected: 12 - 3, Callers: []string{"ann"}}
 	large := shadowResult{Rejected: 12 - 9, Callers: []string{"ann"}}
@@ -62,7 +63,7 @@ routes:
 		t.Errorf("the metric is %v, want 9", got)
 	}
 
-	// A candidate with another number starts again.
+	// The limit medium gets another number, so its result starts again. The others keep theirs.
 	nodetest.Reload(t, node, nodetest.ConfigFile(strings.Replace(sections, "rate: 3,", "rate: 4,", 1)))
 	expectShadowResults(t, node, []shadowResult{small, none, large, none})
 }
@@ -92,12 +93,13 @@ routes:
 	}
 }
 
+// A header that is a limit's key may be a secret. The cluster page shows a fingerprint instead of its value.
 func TestShadowResultMasksHeaders(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `
 routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: "header:X-Pin", rate: 1, per: day, shadow: true}}]`)
 
-	statuses(node, "/", 2, "X-Pin", "planted")
+	statuses(node, "/", 2, "X-Pin", "planted") // the limit would reject the second
 	testutil.Eventually(t, "the result has a fingerprint", func() bool {
 		body := node.AdminRequest(http.MethodGet, "/cluster", "").Body
 		return strings.Contains(body, `"hidden:`) && !strings.Contains(body, "planted")
@@ -189,7 +191,8 @@ routes:
 	f("key:shop", ofOrg, ofUser)
 	f("acme", ofOrg)
 
-	// The anonymous request has neither a user nor a claim, so all three limits count it by its address.
+	// The anonymous request has neither a user nor a claim, so all three limits count it by its address. The limit
+	// address also has the two admitted requests of the key, and no capacity, because it is unlimited.
 	f("127.0.0.1",
 		bucket{Limit: "ip:name:org", Key: "127.0.0.1", Used: 1, Capacity: 1},
 		bucket{Limit: "ip:name:user", Key: "127.0.0.1", Used: 1, Capacity: 50},

@@ -36,6 +36,7 @@ var honestClients = []struct {
 func newGet(url string) *http.Request { return testutil.Must(http.NewRequest("GET", url, nil)) }
 
 // checkLargeCookies sends and receives 15 kB of cookies on one connection, through routes that handle them differently.
+// Each request must get a 200.
 func checkLargeCookies(t *testing.T, node *node) {
 	client := testutil.Must(node.connect())
 	for _, route := range []string{"/plain/", "/h2c/", "/form/", "/auth/", "/plain/"} {

@@ -104,7 +104,7 @@ func TestHostileUpstreamGetsLittleMemory(t *testing.T) {
 }
 
 // Code that compares each name of a list with each other one takes seconds for one response, and no timeout stops it.
-// The node refuses a list of more than 256 names.
+// So four responses with a list of 40,000 names may take only a second of the node's CPU time.
 func TestLongListsOfAnUpstreamTakeLittleTime(t *testing.T) {
 	t.Parallel()
 	const (

@@ -55,7 +55,8 @@ type row struct {
 }
 
 // Each row is a way to make a node hold memory. Many clients from one address misbehave in that way, and must not hold
-// more than the node plans for them. The limits that ensure this must still let honest clients through.
+// more than the node plans for them: 32 clients get 256 KiB each, plus the row's extra, and with -container 1,100 get
+// half of the memory. The limits that ensure this must still let honest clients through.
 func TestOneAddressHoldsLittleMemory(t *testing.T) {
 	for _, protocol := range allProtocols {
 		for _, row := range rows() {

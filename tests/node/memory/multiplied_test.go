@@ -80,7 +80,7 @@ func TestAbandonedCacheFillsAreBoundedForTheNode(t *testing.T) {
 
 		// The address abandons ten times as many requests as it can have in progress.
 		return checkPeak(node, halfOfMemory(), func() error {
-			const streams = 50
+			const streams = 50 // for each connection
 			for first := 0; first < 10*clientsOfAddress(); first += streams {
 				// The node may refuse the address once it has used its share, but not before.
 				if err := askAndLeave(node, first, streams); err != nil && first == 0 {
@@ -161,7 +161,8 @@ func TestAuthorizationAnswersAreBoundedForTheNode(t *testing.T) {
 		}
 		node := startLimitedNode(t, h1, routes.String())
 
-		// An answer is cached only up to 8 KiB. Together, these are twice as large as any budget of the node.
+		// An answer is cached only up to 8 KiB. Together, these take a quarter of the memory, and so twice as much as
+		// any budget of the node.
 		const answerBytes = 3900
 		answers := memoryLimit() / 4 / answerBytes
 		newURL := func(i int) request {

@@ -79,8 +79,9 @@ func checkPeak(node *node, allowed int, attack func() error) int {
 	return peak
 }
 
-// checkSamePeak runs a scenario with few and with many backends, routes or services, and compares the peaks that it
-// returns. The load must reach the node's bound with few of them, or else even a bounded peak would grow.
+// checkSamePeak runs a scenario with few and with many backends, routes or services. The peak that it returns for many
+// may exceed the one for few only by a margin. The load must reach the node's bound with few of them, or else even a
+// bounded peak would grow.
 //
 // The peaks of two equal runs differ by their garbage, which depends on when the collections ran. The margin is an
 // eighth of the memory limit. That is the size of one budget, so not even one more copy of a budget fits into it.

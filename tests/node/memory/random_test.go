@@ -17,7 +17,8 @@ var (
 )
 
 // The table of rows has only what its author has thought of. Here, each seed draws a protocol, earlier requests, and a
-// last request in which all clients of an address stall. Without -seeds, which `make test-memory` sets, nothing runs.
+// last request in which all clients of an address stall. Together, they may hold 60 % of the container's memory, and an
+// honest client must be served. Without -seeds, which `make test-memory` sets, nothing runs.
 func TestRandomHistories(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
@@ -44,7 +45,7 @@ func TestAddressWithFullBuffersStaysWithinItsShare(t *testing.T) {
 	const eventStreams = 455 // about as many as an address may have
 	for _, protocol := range []protocol{h1TLS, h2TLS} {
 		// A header may have 400 cookies. For a middleware, each counts as 100 buffered bytes, unless all fit into 20
-		// KiB, as the first number does.
+		// KiB. So 190 cookies are about the most that are not counted, and 390 about the most that are allowed.
 		for _, cookies := range []int{190, 390} {
 			t.Run(fmt.Sprint(cookies, "-cookies/", protocol.name), func(t *testing.T) {
 				t.Parallel()

@@ -60,7 +60,8 @@ func TestForgedTokensTakeLittleMemory(t *testing.T) {
   - {path: "/private/*", upstream: "http://$UPSTREAM", auth_required: true}
 jwt: {issuer: idp, audience: [], secret: %q, jwks_url: %q, jwks_allow_http: true}
 `, harness.Secret, jwksURL))
-			testutil.Eventually(t, "the node is fetching the JWKS", isFetching) // it pauses after a timeout
+			// After a fetch has timed out, the node pauses. The attack must begin while there is one to wait for.
+			testutil.Eventually(t, "the node is fetching the JWKS", isFetching)
 
 			// Each connection that one address may have sends the forged token at once.
 			forged := request{

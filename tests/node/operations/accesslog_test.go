@@ -42,7 +42,8 @@ func TestAccessLogHasTheDocumentedFields(t *testing.T) {
 	node, upstream := nodetest.Start(t, accessRoutes)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("hello")) })
 
-	// expectLine checks the line of the request with this ID. extraFields follow the usual ones.
+	// expectLine checks the line of the request with this ID. extraFields follow the usual ones. Every line must also
+	// have a current time and a trace ID, and no query.
 	type fields = map[string]any
 	expectLine := func(id string, want fields, extraFields ...string) {
 		t.Helper()
@@ -73,6 +74,7 @@ func TestAccessLogHasTheDocumentedFields(t *testing.T) {
 		}
 	}
 
+	// limit_source is none if no limit was checked, and local if the node has decided without Redis.
 	node.Get("/open/b?secret=1", "X-Request-ID", "open", "User-Agent", "curl/8\tx")
 	expectLine("open", fields{
 		"level":        "info",
@@ -106,6 +108,7 @@ func TestAccessLogHasTheDocumentedFields(t *testing.T) {
 		"upstream":     "",
 	}, "limit_name", "limit_key", "error")
 
+	// Without a token, the limit on failed logins is checked, which allows the request.
 	node.Get("/users/1", "X-Request-ID", "no-token")
 	expectLine("no-token", fields{"status": 401, "limit": "allowed", "limit_source": "local", "user": ""}, "error")
 
@@ -132,6 +135,7 @@ func TestAccessLogDurationIsInMilliseconds(t *testing.T) {
 	_, values := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, node, `"request_id":"slow"`))
 	took := float64(time.Since(began).Microseconds()) / 1000
 
+	// Both times include the upstream's 30 ms, and each is a part of the next: upstream, request, this test.
 	duration := values["duration_ms"].(float64)
 	if duration < 30 || duration > took {
 		t.Errorf("duration_ms is %g, want 30 to %g", duration, took)
@@ -149,7 +153,8 @@ func TestAccessLogEscapesHostileText(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, accessRoutes)
 
-	// checkLine checks the line that contains the marker.
+	// checkLine expects the line with the marker to be printable UTF-8 with these parts, and without control characters
+	// even after decoding.
 	checkLine := func(marker string, wantParts ...string) {
 		t.Helper()
 		line := strings.TrimSuffix(nodetest.WaitForLog(t, node, marker), "\n")
@@ -184,13 +189,14 @@ func TestAccessLogEscapesHostileText(t *testing.T) {
 	node.Get("/users/x", "X-Request-ID", "as-esc", "Authorization", "Bearer "+token)
 	checkLine("as-esc", `"status":401`, `"user":""`)
 
+	// Control characters, invisible ones and invalid UTF-8 in a path: first percent-encoded, and then raw.
 	node.Get("/open/one%0Atwo%1B%7F%C2%85%E2%80%A8%E2%80%AE%FF")
 	checkLine("/open/one")
 
 	harness.RequestRaw(t, node.Addr, "GET /open/raw\x80\xe2\x80\xae\xff HTTP/1.1\r\nHost: a\r\n\r\n")
 	checkLine("/open/raw")
 
-	// A client's request ID may have 128 characters.
+	// A client's request ID is kept only if it has at most 128 visible ASCII characters. This one breaks both rules.
 	requestID := strings.Repeat("x", 1000) + "\x80\u202e"
 	harness.RequestRaw(t, node.Addr, "GET /open/id HTTP/1.1\r\nHost: a\r\nX-Request-ID: "+requestID+"\r\n\r\n")
 	checkLine("/open/id")
@@ -201,7 +207,8 @@ func TestAccessLogEscapesHostileText(t *testing.T) {
 	checkLine("longlong", `"path":"`+long+`"`)
 }
 
-// Clients choose the request id, the path and the user name in a log line.
+// Clients choose the request ID and the path in a log line. With a line break or quotes in them, these three requests
+// try to add a line or a field that names the user root.
 func TestClientsCannotForgeLogLines(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, accessRoutes)
@@ -330,7 +337,8 @@ func TestDroppedLogLinesAreCounted(t *testing.T) {
 		}
 	}
 
-	// If the blocked write has only a few lines, almost a whole queue more is dropped. Other lines are queued too.
+	// If the blocked write has a full queue, 116 lines are dropped. If it has only a few lines, almost a whole queue
+	// more is. The rest of both bounds is slack, such as for the node's other lines.
 	const atLeast, atMost = 100, queue + 300
 	metrics := harness.ParseMetrics(harness.Request(t, "GET", "http://"+gateway.AdminAddr()+"/metrics", "").Body)
 	if got := metrics.Sum("gateway_log_dropped_total"); got < atLeast || got > atMost {

@@ -26,9 +26,11 @@ routes:
 `, "max_in_flight: 8", "max_in_flight_per_client: 8")
 	clock := testutil.NewClock(time.Now())
 	node := harness.StartWithClock(t, config, clock.Now, "SHOP="+shop.URL, "BACKUP="+shopBackup.URL, "BLOG="+blog.URL)
+	// The backends of a route count as one upstream, which is named by their sorted addresses.
 	shopName := min(shop.Addr, shopBackup.Addr) + "+" + max(shop.Addr, shopBackup.Addr)
 
-	// The shop gets seven of eight requests.
+	// One upstream may have seven eighths of max_in_flight. So the shop's eighth request is refused, but the blog's
+	// is served.
 	for range 7 {
 		defer nodetest.HoldRequest(t, node, shop, "/shop")()
 	}

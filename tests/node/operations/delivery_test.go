@@ -64,7 +64,8 @@ routes:
 	}
 }
 
-// The metrics and the log have the status that describes what the client got. The bill is for the upstream's response.
+// The metrics and the log have the status that describes what the client got: 499 if it has left, and 502 if the body
+// breaks off. The bill is for the upstream's response, so each case is charged one request.
 func TestUndeliveredResponsesAreNoSuccess(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS != "linux" {
@@ -141,6 +142,7 @@ func TestUndeliveredResponsesAreNoSuccess(t *testing.T) {
 			wantError:  "status 200 came after" + orCanceled,
 		},
 		{
+			// The control: a response that is just as late is a success if the client is still there.
 			name: "the client has waited",
 			send: func(_ *testing.T, node *slowNode) {
 				node.upstream.Handle(func(http.ResponseWriter, *http.Request) { node.clock.Advance(7 * time.Second) })
@@ -220,11 +222,12 @@ routes: [{path: /a, upstream: "${HTTP2_UPSTREAM}", stream_requests: true}]
 	f("a gRPC deadline", func(t *testing.T, node *harness.Node) {
 		client := (*harness.Client)(nodetest.HTTP2Client(t, nil))
 		_, _ = client.Send(t.Context(), "POST", node.URL("/a"), "\x00\x00\x00\x00\x00",
-			"Content-Type", "application/grpc", "Te", "trailers", "Grpc-Timeout", "300m")
+			"Content-Type", "application/grpc", "Te", "trailers", "Grpc-Timeout", "300m") // 300 ms
 	})
 	f("a broken upload", func(t *testing.T, node *harness.Node) {
 		client, responses := nodetest.Dial(t, node, "POST /a HTTP/1.1\r\nHost: a\r\nContent-Type: text/plain\r\n"+
 			"Transfer-Encoding: chunked\r\n\r\n"+nodetest.Chunk(10))
+		// The upload breaks only after the response has begun.
 		if _, err := responses.ReadString('\n'); err != nil {
 			t.Fatal(err)
 		}

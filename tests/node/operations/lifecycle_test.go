@@ -56,7 +56,7 @@ func TestFailedStartReleasesEverything(t *testing.T) {
 }
 
 // For drain_delay_ms the port stays open, /ready says that the node stops, and each response closes
-// its connection.
+// its connection. The delay is ten minutes here, so the node is still draining when the test kills it.
 func TestDrainingNodeServesRequests(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
@@ -88,6 +88,7 @@ func TestDrainingNodeServesRequests(t *testing.T) {
 			}
 		})
 	}
+	// The signal must arrive under load. Any number of requests would show that.
 	testutil.Eventually(t, "the clients send requests", func() bool { return upstream.Count() > 20 })
 
 	node.Signal(syscall.SIGTERM)
@@ -139,7 +140,8 @@ func TestStopWaitsForStreamsToHTTP10Clients(t *testing.T) {
 	}
 }
 
-// The collector accepts connections but never responds. The node gives up on it long before drain_timeout_ms.
+// The collector accepts connections but never responds. The node gives up on it long before drain_timeout_ms, or else
+// Stop would block for ten minutes. Either of two messages may report the lost span.
 func TestStopWithHangingTraceCollector(t *testing.T) {
 	t.Parallel()
 	collector, err := net.Listen("tcp", "127.0.0.1:0")

@@ -146,9 +146,9 @@ func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 	}
 	raw := func(request string) harness.Response { return harness.RequestRaw(t, node.Addr, request) }
 
-	// Malformed or ambiguous requests.
+	// Malformed or ambiguous requests. Trailers are not supported, and the MOVE has its destination in another route.
 	get("/users/%2e%2e", 400)
-	get("/open/1/ADMIN", 400)
+	get("/open/1/ADMIN", 400) // some servers would take it for /open/:id/admin
 	spec.check(raw("GET /open/1/x HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n"), "GET /open/1/x", 400)
 	spec.check(raw("GET /open/1/x HTTP/1.1\r\nHost: a\r\nTrailer: X-A\r\n\r\n"), "GET /open/1/x", 400)
 	spec.check(harness.Request(t, "MOVE", node.URL("/far"), "", "Destination", "/few"), "GET /far", 400)
@@ -159,7 +159,7 @@ func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 	alice := "Bearer " + harness.Token(t, "alice")
 	get("/users/1", 401)
 	get("/users/1", 401, "Authorization", "Bearer x")
-	get("/users/1", 400, "Authorization", alice, "Authorization", "Bearer another")
+	get("/users/1", 400, "Authorization", alice, "Authorization", "Bearer another") // two tokens
 	get("/users/1", 403, "Authorization", alice)
 	get("/far", 403)
 
@@ -248,7 +248,7 @@ func TestEveryErrorResponseIsInOpenAPI(t *testing.T) {
 		if _, err := fmt.Sscanf(name, "Problem%d", &status); err != nil {
 			continue
 		}
-		schema := r.Value.Content["application/problem+json"].Schema.Value
+		schema := r.Value.Content["application/problem+json"].Schema.Value // allOf: any problem, and these codes
 		for _, code := range schema.AllOf[1].Value.Properties["code"].Value.Enum {
 			if !exists[fmt.Sprint(status, code)] {
 				t.Errorf("%d %s is documented, but does not exist", status, code)
@@ -261,6 +261,7 @@ func TestEveryErrorResponseIsInOpenAPI(t *testing.T) {
 func TestBuiltinEndpointsMatchOpenAPI(t *testing.T) {
 	node, _ := nodetest.Start(t, errorRoutes, nodetest.PublicMetrics)
 	spec := newOpenAPIChecker(t, node)
+	// The validator needs a decoder for the HTML of /docs.
 	openapi3filter.RegisterBodyDecoder("text/html", openapi3filter.FileBodyDecoder)
 	defer openapi3filter.UnregisterBodyDecoder("text/html")
 
@@ -281,6 +282,7 @@ func TestBuiltinEndpointsMatchOpenAPI(t *testing.T) {
 	}
 }
 
+// The schema must allow both kinds of quota: one with numbers, and an unlimited one, whose limit is null.
 func TestOwnUsageMatchesOpenAPI(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `

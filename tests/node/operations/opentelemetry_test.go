@@ -92,6 +92,8 @@ otel:
 	}
 
 	t.Run("b3", func(t *testing.T) {
+		// The caller uses B3's multiple headers, and the gateway writes the single one. The caller's span and debug
+		// flag must not reach the upstream beside it. The suffixes -1 and -01 mean "sampled".
 		received := forward(t, "tracecontext,baggage,b3",
 			"X-B3-TraceId", callerTrace, "X-B3-SpanId", callerSpan, "X-B3-Flags", "1")
 
@@ -103,6 +105,7 @@ otel:
 	})
 
 	t.Run("b3multi", func(t *testing.T) {
+		// The other way round: the caller's single header is replaced by multiple ones.
 		received := forward(t, "b3multi", "B3", callerTrace+"-"+callerSpan+"-1")
 
 		check(t, received, http.Header{
@@ -114,6 +117,7 @@ otel:
 	})
 
 	t.Run("none", func(t *testing.T) {
+		// Without a propagator, the caller's header passes unchanged.
 		received := forward(t, "none", "Traceparent", callerW3C)
 
 		check(t, received, http.Header{"Traceparent": {callerW3C}})
@@ -126,6 +130,7 @@ func TestMetricsAreCompressed(t *testing.T) {
 
 	resp := node.Get("/metrics", "Accept-Encoding", "gzip")
 
+	// Every gzip stream begins with these two bytes.
 	if resp.Header.Get("Content-Encoding") != "gzip" || !strings.HasPrefix(resp.Body, "\x1f\x8b") {
 		t.Errorf("got %v, want gzip", resp.Header)
 	}

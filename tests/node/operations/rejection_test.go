@@ -182,6 +182,7 @@ plans: {default: [{quota: 9, per: day}]}`,
 			wantLimitKey:  hidden,
 		},
 		{
+			// The address stands in for the missing header, so the key has it twice.
 			name: "cookie as a part of the key",
 			route: `
     path: /x
@@ -355,6 +356,7 @@ func loginCases() []refusalCase {
 			wantLimitKey:  hidden,
 		},
 		{
+			// /other belongs to routes[0], so the MOVE would leave its route.
 			name:    "destination",
 			route:   `{path: /x, upstream: "${UPSTREAM}"}`,
 			provoke: func(r *refusalTest) { harness.Request(r, "MOVE", r.node.URL("/x"), "", "Destination", "/other") },
@@ -415,6 +417,7 @@ func loginCases() []refusalCase {
 			wantError:   "jwt.audience is shop",
 		},
 		{
+			// The token is valid only in an hour. 30 s is the default leeway.
 			name:    "clock",
 			route:   `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
 			provoke: sendGetsAsAlice(1, claims{"nbf": time.Now().Add(time.Hour).Unix()}),
@@ -469,6 +472,7 @@ jwt:
 			wantError:   "routes[1].allow is [10.0.0.1, 10.0.0.2, 10.0.0.3, 10.0.0.4] and 1 more",
 		},
 		{
+			// The client gets the service's own response, which is not a problem document.
 			name:     "service denies",
 			sections: `forward_auth: {url: "${UPSTREAM}/check?key=PLANTED", timeout_ms: 60000}`,
 			route:    `{path: /x, upstream: "${UPSTREAM}"}`,
@@ -662,6 +666,7 @@ func boundCases() []refusalCase {
 			wantError:   "timeout_ms is 50",
 		},
 		{
+			// /X matches routes[0], but some servers would take it for the protected /x.
 			name:    "ambiguous path",
 			route:   `{path: /x, upstream: "${UPSTREAM}", auth_required: true}`,
 			provoke: func(r *refusalTest) { r.node.Get("/X") },
@@ -670,6 +675,7 @@ func boundCases() []refusalCase {
 			wantError:   "routes[0].allow_ambiguous_path is false",
 		},
 		{
+			// GET and HEAD are those of routes[0].
 			name:    "method",
 			route:   `{path: /x, upstream: "${UPSTREAM}", methods: [POST]}`,
 			provoke: sendRaw("PUT /x HTTP/1.1\r\nHost: a\r\n\r\n"),
@@ -718,6 +724,7 @@ func TestAccessLogNamesTheSettingOfEachRefusal(t *testing.T) {
 		})
 	}
 
+	// No setting causes these problems, so they need no case.
 	withoutSetting := []*problem.Problem{
 		problem.BadPath, problem.Trailers, problem.AmbiguousCredentials, problem.NoRoute, problem.ClientClosedRequest,
 		problem.Internal, problem.UpstreamFailed, problem.HTTPVersion, problem.Blocked, problem.UsageUnavailable,
@@ -754,7 +761,8 @@ routes:
 	return harness.StartWithOptions(t, urls.Replace(config), options), upstream
 }
 
-// checkLog waits for the refusal in the access log, and checks the limit that it names.
+// checkLog waits for a line of the access log with the wanted status and error, and checks the limit that it names. No
+// line of the access log may contain a planted secret.
 func (c refusalCase) checkLog(t *testing.T, node *harness.Node) {
 	status := ""
 	if c.wantProblem != nil {

@@ -89,6 +89,7 @@ func TestEachBasicKeyReloadsUnderLoad(t *testing.T) {
 		},
 		{
 			old: "60000, key_by: user", next: "60000, key_by: ip", loadPath: users,
+			// A policy is named after its key, with the prefix "global-" for the global limit.
 			check: func(g *basicGateway) { g.expectPolicy(`"global-ip"`) },
 		},
 		{
@@ -144,7 +145,8 @@ func TestEachBasicKeyReloadsUnderLoad(t *testing.T) {
 		{
 			old: "backoff_ms: 1", next: "backoff_ms: 600", loadPath: users,
 			check: func(g *basicGateway) {
-				// The wait is random, between zero and backoff_ms.
+				// The wait is random, between zero and backoff_ms. So two of three now exceed 200 ms, and none did
+				// before.
 				requests := 0
 				testutil.Eventually(g.t, "a retry waits much longer than before", func() bool {
 					requests++
@@ -198,6 +200,7 @@ func TestServerTimeoutsReloadUnderLoad(t *testing.T) {
 		t.Parallel()
 		node := startAndShorten(t, "write_timeout_ms", 100)
 
+		// The upstream sends 60 MB, which is more than the socket buffers hold.
 		nodetest.Dial(t, node, "GET /api/public/1?size=60000000 HTTP/1.1\r\nHost: a\r\n\r\n")
 
 		nodetest.WaitForLog(t, node, "response is incomplete", "write_timeout_ms")

@@ -189,7 +189,7 @@ func TestReloadUnderLoadLosesNoRequest(t *testing.T) {
 
 	// The valid versions differ only in a comment.
 	for i := range 10 {
-		want := sent.Load() + 20
+		want := sent.Load() + 20 // any number; there must be traffic between two changes
 		testutil.Eventually(t, "the clients send requests", func() bool { return sent.Load() >= want || t.Failed() })
 		if i == 5 {
 			node.Replace("routes: [invalid")
@@ -226,6 +226,7 @@ routes: [{path: /a, respond: {}, auth_required: false}]
 		`"key":"jwt[0].secret","old":"***","new":"***"`,
 		`"key":"routes[/a].auth_required","old":"true","new":"false"`,
 	} {
+		// Each is logged once, for the reload: the start was the first load.
 		testutil.Eventually(t, "the log has "+want, func() bool { return node.Log.Count(`"loads":2`, want) == 1 })
 	}
 	if strings.Contains(node.Log.String(), "hunter") {
@@ -242,6 +243,7 @@ func TestLogSettingsAreReloaded(t *testing.T) {
 		node.Get(path)
 	}
 
+	// The line of a request has the level info, so only the last of these settings lets it through.
 	reloadAndGet("log: {level: warn}", "/hidden-by-level")
 	reloadAndGet("log: {access: off}", "/hidden-by-access")
 	reloadAndGet("log: {level: debug}", "/logged")
