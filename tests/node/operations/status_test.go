@@ -9,6 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
+// Nothing listens on port 1, so the keys cannot be fetched. The report must not reveal the secret in their URL.
 func TestIssuerWithoutKeysIsAProblem(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `
@@ -28,8 +29,9 @@ routes: [{path: /a, respond: {}, auth_required: true}]
 	}
 }
 
-// The other node gets the requests. The two routes have the same label, and their requests must count once. The note
-// needs at least five unmatched requests, which are more than half of all: here 6 of 11.
+// The other node gets the requests. The two routes have the same label, their path, and its requests must count
+// once, not once for each route. The note needs at least five unmatched requests, which are more than
+// half of all: here 6 of 11.
 func TestUnmatchedRequestsGetANote(t *testing.T) {
 	t.Parallel()
 	nodes := harness.StartCluster(t, 2, harness.Config{Sections: `

@@ -7,7 +7,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
-// Neither the gateway nor the upstream records a trace only because a client sets the sampled flag.
+// Neither the gateway nor the upstream records a trace only because a client sets the sampled flag. With
+// sample_ratio: 0, the node samples nothing by itself. The test connects from 127.0.0.1, so without X-Forwarded-For, a
+// trusted proxy is itself the client. With it, the client is the last address that is not trusted.
 func TestUntrustedClientsCannotForceSampling(t *testing.T) {
 	t.Parallel()
 	const sampled, unsampled = "01", "00"

@@ -59,6 +59,7 @@ routes:
 			state.Routes[0].RPS > 0 && len(state.Members) == 1 && state.Members[0].Limited > 0
 	})
 
+	// A limit without a burst has its rate as the burst.
 	want := []limitState{
 		{KeyBy: "ip", Rate: 1, Per: "day", Burst: 4},
 		{Name: "hourly", KeyBy: "user", Rate: 10, Per: "hour", Burst: 10, Shadow: true},
@@ -74,7 +75,7 @@ routes:
 	}
 }
 
-// The page links routes to backends by these names.
+// The page links routes to backends by these names: the host and port, and the scheme only if it is https.
 func TestClusterEndpointNamesUpstreams(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `routes:
@@ -162,7 +163,8 @@ routes:
 `}.YAML())
 	node.Token = token
 
-	// With the upstream down, all requests get the stored page.
+	// With the upstream down, all requests get the stored page: the first after a failed try, and the others
+	// behind the open breaker. Both count as hits.
 	upstream.Handle(nodetest.FallbackPage("the page"))
 	node.Get("/page")
 	upstream.Stop()

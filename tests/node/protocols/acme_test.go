@@ -144,6 +144,7 @@ func (s *acmeServer) issue(payload []byte) error {
 	return err
 }
 
+// The certificate authority sends its challenge to the node's TLS port, so that port is chosen in advance.
 func TestACMEWithTLSChallenge(t *testing.T) {
 	t.Parallel()
 	config := harness.Config{Redis: harness.StartRedis(t).Addr}.WithFreePorts(t)
@@ -213,7 +214,8 @@ func TestACMEWithStorageDir(t *testing.T) {
 	node := harness.Start(t, nodetest.ConfigFile("", server...))
 	authority.expectCertificate(t, node)
 
-	// After a reload and a restart, the node has the certificate without the certificate authority.
+	// A reload, here with an arbitrary new route, must accept these settings and leave the certificate on disk. After
+	// a restart, the node has it without the certificate authority.
 	nodetest.Reload(t, node, nodetest.ConfigFile(`routes: [{path: "/a", respond: {status: 200}}]`, server...))
 	node.Stop()
 	authority.Close()

@@ -48,12 +48,14 @@ func TestBufferedRequestsReachTheUpstreamWithALength(t *testing.T) {
 		{path: "/buffer", size: 100, wantStatus: 200, wantLength: 100},
 		{path: "/buffer", size: 8000, wantStatus: 200, wantLength: 8000},
 		{path: "/buffer", size: 9000, wantStatus: 200, wantLength: 9000}, // above the 8 KiB that all routes buffer
+		// Without a length, the buffer needs room for one more byte, to show that the body has ended.
 		{path: "/buffer", size: clientShare - 1, wantStatus: 200, wantLength: clientShare - 1},
 		{path: "/buffer", size: clientShare, sendsLength: true, wantStatus: 200, wantLength: clientShare},
 		{path: "/buffer", size: clientShare + 1, sendsLength: true, wantStatus: 413, wantLog: budget},
 		{path: "/buffer", size: clientShare + 1, wantStatus: 413, wantLog: budget},
 		{path: "/limited", size: 100_000, wantStatus: 200, wantLength: 100_000},
 		{path: "/limited", size: 100_001, wantStatus: 413},
+		// retry.max_body_bytes, which is 1 here, does not limit buffer_requests.
 		{path: "/retried", size: 9000, wantStatus: 200, wantLength: 9000},
 		{path: "/stream", size: 2 * clientShare, wantStatus: 200, wantLength: noLength}, // overrides the default
 	}

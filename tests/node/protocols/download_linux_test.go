@@ -103,7 +103,7 @@ func TestDownloadEndsIfClientDoesNotRead(t *testing.T) {
 		ended <- err
 	})
 
-	nodetest.Dial(t, node, downloadRequest)
+	nodetest.Dial(t, node, downloadRequest) // and never reads
 
 	if err := testutil.Receive(t, "the download ends", ended); err == nil {
 		t.Error("the upstream could send everything")

@@ -164,6 +164,7 @@ routes:
 	})
 
 	const contentType = "application/grpc-web-text+proto"
+	// An empty message is only its prefix of five bytes.
 	emptyMessage := base64.StdEncoding.EncodeToString(make([]byte, 5))
 	got := harness.Request(t, "POST", node.URL("/x"), emptyMessage, "Content-Type", contentType).Body
 
@@ -182,6 +183,7 @@ func TestGRPCMessagesAreLimited(t *testing.T) {
 	headers := []string{"Content-Type", "application/grpc"}
 
 	t.Run("a call can have many messages at the limit", func(t *testing.T) {
+		// One message, and 200 that together are far above the limit. The upstream echoes them.
 		for _, body := range []string{message(900), strings.Repeat(message(900), 200)} {
 			for _, reader := range []io.Reader{strings.NewReader(body), withoutLength(body)} {
 				if echo := nodetest.SendHTTP2(t, client, "POST", url, reader, headers...); echo.Body != body {
@@ -212,7 +214,8 @@ func TestGRPCMessagesAreLimited(t *testing.T) {
 		{"application/grpc-web", message(900), success},
 		{"application/grpc-web", message(901), grpcResourceExhausted},
 		{"application/grpc-web-text", encode(message(900)), success},
-		{"application/grpc-web-text", encode(message(904)), grpcResourceExhausted}, // base64 grows in steps
+		// The limit applies to the base64 text, which grows in steps: 901 would still fit, and 902 or more do not.
+		{"application/grpc-web-text", encode(message(904)), grpcResourceExhausted},
 	}
 	for _, call := range webCalls {
 		t.Run(testutil.CaseName(call.contentType, len(call.body)), func(t *testing.T) {

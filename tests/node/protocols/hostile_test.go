@@ -72,6 +72,7 @@ func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	f("a broken chunk", chunkedStart+"\r\nzz\r\nhello\r\n0\r\n\r\n", badRequest)
 	f("a bare LF in a chunk extension", chunkedStart+"\r\n5;a\nb\r\nhello\r\n0\r\n\r\n", badRequest)
 	f("a chunk longer than it says", chunkedStart+"\r\n3\r\nhello\r\n0\r\n\r\n", badRequest)
+	// No trailer is accepted. One that could change the framing already fails in the parser.
 	f("a forbidden trailer", chunkedStart+"\r\n1\r\nx\r\n0\r\nContent-Length: 5\r\n\r\n", badRequest)
 	f("a declared trailer", chunkedStart+"Trailer: X-A\r\n\r\n0\r\n\r\n", hasTrailers)
 	f("a trailer", chunkedStart+"\r\n1\r\nx\r\n0\r\nX-A: b\r\n\r\n", hasTrailers)
@@ -105,6 +106,7 @@ func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	f("a space in a name", getStart+"X Bad: 1\r\n\r\n", badRequest)
 	f("no name", getStart+": 1\r\n\r\n", badRequest)
 	f("no colon", getStart+"X-Bad\r\n\r\n", badRequest)
+	// The status must follow from the kind of error, and not from a word in the request that the error may quote.
 	f("the word timeout causes no 408", "GET /open/x?timeout=5 HTTP/1.1\r\nHost: a\r\nX-Bad\r\n\r\n", badRequest)
 
 	// The version
@@ -248,6 +250,7 @@ func TestMaxConnectionsPerClient(t *testing.T) {
 	if !resp.Close || !bytes.Contains(body, []byte("too-many-connections")) {
 		t.Errorf("got %s with close=%t, want too-many-connections and a closed connection", body, resp.Close)
 	}
+	// The log names the limit, and the setting that would exempt a proxy.
 	nodetest.WaitForLog(t, node, "connection rejected", `"client_ip":"127.0.0.1"`,
 		"server.max_connections_per_client is 3", "server.trusted_proxies")
 	if got := nodetest.OpenConns(t, node); got != 3 {
@@ -327,8 +330,8 @@ routes:
 	f("/exact", 401)
 	f("/exact/", 400)
 	f("/closed/", 400)
-	f("/closed/;x", 400)
-	f("/closed/x", 200) // nobody reads this as /closed
+	f("/closed/;x", 400) // some servers drop ";x"
+	f("/closed/x", 200)  // nobody reads this as /closed
 
 	// The route for the slash is at least as strict.
 	f("/open", 301)
@@ -350,6 +353,7 @@ routes:
 `)
 	url := node.URL("/items/7")
 
+	// "trace" would avoid another rule: a route accepts TRACE only if it lists that method.
 	for _, method := range []string{"delete", "Delete", "DELETe", "trace"} {
 		harness.Request(t, method, url, "").CheckProblem(t, 400, "bad-request")
 		nodetest.SendHTTP2(t, h2cClient(t), method, url, nil).CheckProblem(t, 400, "bad-request")
@@ -411,5 +415,6 @@ func TestHeaderWithTooManyPartsIsRejected(t *testing.T) {
 		})
 	}
 
+	// The log says which limit the 600 cookies have exceeded.
 	nodetest.WaitForLog(t, node, "more than 400 cookies")
 }

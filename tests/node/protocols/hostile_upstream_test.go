@@ -56,12 +56,14 @@ func TestResponseFieldsAreLimited(t *testing.T) {
 			wantInLog: tooManyFields,
 		},
 		{
+			// HTTP/2 counts 33 bytes for each, so these still fit into 256 KiB.
 			name:      "7,000 fields",
 			upstreams: both,
 			header:    http.Header{"A": make([]string, 7000)},
 			wantInLog: tooManyFields,
 		},
 		{
+			// Only the short lines of HTTP/1.1 let so many fit into 256 KiB.
 			name:      "60,000 fields",
 			upstreams: onlyHTTP1,
 			header:    http.Header{"A": make([]string, 60_000)},

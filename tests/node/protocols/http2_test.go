@@ -46,7 +46,7 @@ routes:
 	t.Run("rate limit", func(t *testing.T) {
 		bearer := "Bearer " + harness.Token(t, "alice")
 
-		for _, want := range []int{200, 200, 429} {
+		for _, want := range []int{200, 200, 429} { // the burst is 2
 			resp := getOverHTTP2(t, client, node.URL("/users/1"), "Authorization", bearer)
 			if resp.Status != want || resp.Header.Get("Ratelimit") == "" {
 				t.Errorf("got status %d and %v, want %d and a RateLimit header", resp.Status, resp.Header, want)
@@ -150,7 +150,7 @@ func TestHTTP2RequestsInProgressSurviveAStop(t *testing.T) {
 	arrived := make(chan struct{})
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		close(arrived)
-		time.Sleep(300 * time.Millisecond) // the node is stopping
+		time.Sleep(300 * time.Millisecond) // an arbitrary time, in which the stop begins
 		fmt.Fprint(w, "done")
 	})
 
@@ -203,6 +203,7 @@ func TestHTTP2ResponseThatEndsEarlyIsLogged(t *testing.T) {
 		{name: "timeout behind a cache", path: "/cached/x?length=100000&send=1", isSilent: true, wantError: true},
 
 		{name: "cancelled event stream", path: "/open/x?events"},
+		// Without a length, the client cannot know that more would come.
 		{name: "cancelled after a part of a body of unknown length", path: "/open/x?send=1", window: 1},
 		{name: "cancelled after the last byte", path: "/open/x?length=70000&send=70000", window: 70000},
 	}

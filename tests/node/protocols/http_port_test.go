@@ -63,9 +63,11 @@ func TestHTTPPortRedirects(t *testing.T) {
 	expectNoRedirect(t, send("GET /ready HTTP/1.1\r\nHost: a"), 200)
 	expectRedirect(t, send("DELETE /health HTTP/1.1\r\nHost: a"), "https://a/health")
 	expectRedirect(t, send("GET /metrics HTTP/1.1\r\nHost: a"), "https://a/metrics")
+	// Without ACME, this path is nothing special.
 	expectRedirect(t, send("GET /.well-known/acme-challenge/x HTTP/1.1\r\nHost: a"),
 		"https://a/.well-known/acme-challenge/x")
 
+	// The TLS port serves the route, whose upstream responds with the scheme that it is told.
 	client := nodetest.HTTP2Client(t, &tls.Config{InsecureSkipVerify: true})
 	if resp := getOverHTTP2(t, client, "https://"+node.Addr+"/a"); resp.Body != "https" {
 		t.Errorf("the target of the redirect responds with %d and %q, want the scheme https", resp.Status, resp.Body)
@@ -103,6 +105,7 @@ routes:
 		return harness.RequestRaw(t, addr, fmt.Sprintf(format, path, httpPort, proto))
 	}
 
+	// Every route is redirected, but no probe. The URL loses the plain port that Host names.
 	for key, addr := range map[string]string{"port": node.Addr, "http_port": httpAddr} {
 		t.Run(key, func(t *testing.T) {
 			expectRedirect(t, get(addr, "/x", "http"), "https://a/x")

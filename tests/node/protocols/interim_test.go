@@ -92,7 +92,7 @@ func http1Client(t *testing.T) *http.Client {
 	return client
 }
 
-// Clients get 102 and 103, without hop-by-hop headers and the headers that the route removes.
+// Clients get 102 and 103, but not the upstream's 100. Of the headers in the 103, they get only Link.
 func TestInterimResponsesReachClients(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, interimRoutes)

@@ -12,7 +12,7 @@ import (
 )
 
 // Each part of a node that opens TLS connections has its own setting for a private certificate authority. The timeouts
-// are long, so that a handshake on a busy machine fails because of its certificate.
+// are long, so that a handshake on a busy machine fails because of its certificate. Redis allows at most 1000 ms.
 func TestUnknownCertificateAuthoritySaysWhatToSet(t *testing.T) {
 	t.Parallel()
 	private := httptest.NewUnstartedServer(http.NotFoundHandler())

@@ -82,6 +82,8 @@ func TestProxyHeaderNamesTheClient(t *testing.T) {
 		{"IPv6", proxyHeader(t, 2, "[2001:db8::7]:4711"), "2001:db8::7"},
 		{"IPv6 to IPv4, as nginx sends it", "PROXY TCP6 2001:db8::7 192.0.2.1 4711 80\r\n", "2001:db8::7"},
 		{"no header, from a proxy for HTTP", "", forwardedFor},
+		// These three headers are valid, but name no IP address. So the client is the peer of the connection.
+		// After the signature come the version and command, the address family, and the length of the rest.
 		{"UNKNOWN", "PROXY UNKNOWN\r\n", loadBalancer},
 		{"LOCAL", signature + "\x20\x00\x00\x00", loadBalancer},
 		{"AF_UNIX", signature + "\x21\x31\x00\xd8" + strings.Repeat("\x00", 216), loadBalancer},
@@ -118,6 +120,7 @@ func TestConnectionsCountForTheClientInTheProxyHeader(t *testing.T) {
 	_, r := nodetest.Dial(t, node, proxyHeader(t, 1, "203.0.113.7:1")+"GET /x HTTP/1.1\r\nHost: a\r\n\r\n")
 	expectResponse(t, r, 200) // the connection stays open
 
+	// All connections come from 127.0.0.1. Only the address in the header counts, without its port.
 	sameClient, _ := nodetest.Dial(t, node, "")
 	expectClient(t, sameClient, proxyHeader(t, 1, "203.0.113.7:2"), notServed)
 

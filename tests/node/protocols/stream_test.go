@@ -140,7 +140,7 @@ func TestDeclaredLengthReservesNoMemory(t *testing.T) {
 		return node.Metrics().Sum("http_requests_in_flight") == 2*50
 	})
 
-	// That leaves each client about 160 KiB for its connections and buffers.
+	// 24 MiB is slack, far below the 600 MiB. It leaves each client about 160 KiB for its connections and buffers.
 	if grown := liveHeapAndStacks() - before; grown > 24<<20 {
 		t.Errorf("the heap grew by %d MiB, want at most 24", grown>>20)
 	}
@@ -297,7 +297,7 @@ func TestEventsAreForwardedAtOnce(t *testing.T) {
 	// The upstream goes on only when the client has the previous event.
 	conn, r := nodetest.Dial(t, node, "GET /live/x HTTP/1.1\r\nHost: a\r\n\r\n")
 	resp := expectResponse(t, r, 200)
-	for i := range 6 {
+	for i := range 6 { // an arbitrary number
 		expectNext(t, resp.Body, fmt.Sprintf("data: %d\n", i))
 		next <- struct{}{}
 	}
@@ -350,12 +350,14 @@ func TestLatencyOfEventStreamEndsWithItsBeginning(t *testing.T) {
 	close(finish)
 	expectAll(t, resp.Body, "first")
 
+	// The clock also runs by itself, so the log has the hour plus at most the real time of the test.
 	_, fields := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, node, "/events"))
 	logged := time.Duration(fields["duration_ms"].(float64)) * time.Millisecond
 	if took := clock.Now().Sub(began); logged < time.Hour || logged > took {
 		t.Errorf("the log has a duration of %v, want 1h to %v", logged, took)
 	}
 
+	// 10 s is a bucket of the histogram, far above the time to the first event and far below the hour.
 	if slow, all := node.Metrics().Above("http_request_duration_seconds", "10"); slow != 0 || all == 0 {
 		t.Errorf("%v of %v requests took more than 10 s, want none", slow, all)
 	}
@@ -372,9 +374,10 @@ func TestClientDisconnectAbortsTheUpstreamRequest(t *testing.T) {
 	_ = conn.Close()
 
 	testutil.Receive(t, "the upstream request is aborted", aborted)
+	// 499 is the status in the log for a client that has left.
 	expectInLine(t, nodetest.WaitForLog(t, node, "aborted"), `"status":499`)
 
-	// It is not the upstream's fault.
+	// It is not the upstream's fault, and its breaker is still closed.
 	var view struct{ Breakers []struct{ State string } }
 	node.AdminRequest("GET", "/cluster", "").JSON(t, &view)
 	if len(view.Breakers) != 1 || view.Breakers[0].State != "closed" {
@@ -584,7 +587,7 @@ func TestResponseTrailersAreForwarded(t *testing.T) {
 }
 
 // A body of more than 8 KiB is forwarded while it arrives, so its trailer comes when the upstream has already received
-// most of it. The upstream never receives the end.
+// most of it. The upstream never receives the end. The space before the colon must not hide the trailer.
 func TestTrailerOfStreamedBodyIsRejected(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
@@ -630,6 +633,7 @@ func TestHTTP10ClientsNoticeStreamsThatBreakOff(t *testing.T) {
 	t.Parallel()
 	for _, cause := range []string{"the upstream fails", "the node stops"} {
 		t.Run(cause, func(t *testing.T) {
+			// The stream never ends by itself, so a stop cuts it off after drain_timeout_ms.
 			node, upstream := nodetest.Start(t, nodetest.StreamRoutes, "drain_timeout_ms: 2000")
 			failure, failUpstream := context.WithCancel(t.Context())
 			defer failUpstream()

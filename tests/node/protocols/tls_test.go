@@ -89,6 +89,7 @@ func TestTLSPortServesBothProtocolsButNoOldTLS(t *testing.T) {
 
 	t.Run("HTTP1", func(t *testing.T) {
 		node.upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
+			// The request has a Host without a port, so the port is the default of https.
 			expectHeaders(t, r.Header, map[string]string{"X-Forwarded-Proto": "https", "X-Forwarded-Port": "443"})
 		})
 		defer node.upstream.Handle(nil)
@@ -242,11 +243,13 @@ routes:
 	}{
 		{name: "a certificate", client: machine, path: "/machines/1", wantStatus: 200, wantUser: "cert:billing"},
 		{name: "a certificate", client: machine, path: "/all/1", wantStatus: 200, wantUser: "cert:billing"},
+		// A route without authentication has no user.
 		{name: "a certificate", client: machine, path: "/open/1", wantStatus: 200},
 		// A token wins over a certificate.
 		{name: "both", client: machine, path: "/all/1", headers: token, wantStatus: 200, wantUser: "alice"},
 		{name: "nothing", client: person, path: "/machines/1", wantStatus: 401},
 		{name: "nothing", client: person, path: "/open/1", wantStatus: 200},
+		// The token is valid, but the route accepts only certificates.
 		{name: "a token", client: person, path: "/machines/1", headers: token, wantStatus: 403},
 	}
 	for _, test := range tests {
@@ -390,6 +393,7 @@ func TestOpenConnectionLosesItsUserWithItsClientCA(t *testing.T) {
 			reloadAndExpect("with the same certificate authority", 200)
 
 			testutil.WriteCertificate(t, dir, "billing") // overwrites caFile
+			// The connection stays open, but has no user any more. A new one would fail in the handshake.
 			reloadAndExpect("with another certificate authority", 401)
 		})
 	}

@@ -42,7 +42,7 @@ func TestUnreadMetricsNeedLittleMemory(t *testing.T) {
 			"accept", fmt.Sprint("text/plain;escaping=dots;a=", i),
 			"accept-encoding", fmt.Sprint("coding", i))
 	}
-	// With a copy for each reader, it would be 80 times the size.
+	// With a copy for each reader, it would be 80 times the size. The 20 is slack for the streams and the rendering.
 	if used := int(liveHeapAndStacks() - before); used > 20*size {
 		t.Errorf("%d readers of %d bytes use %d bytes, want at most 20 times the size", readers, size, used)
 	}
@@ -59,7 +59,7 @@ func TestUnreadMetricsNeedLittleMemory(t *testing.T) {
 	// The node keeps eight bodies. So eight newer ones evict the first, which resets its readers, and no others.
 	lastOldReader := client.lastStream
 	for range 8 {
-		clock.Advance(time.Second)
+		clock.Advance(time.Second) // so that a new body is rendered
 		client.getHeader("/metrics")
 	}
 	for len(client.resets) < readers {

@@ -58,6 +58,7 @@ func TestWebSocketIsForwardedCountedAndLogged(t *testing.T) {
 	activeSockets := func() float64 { return node.Metrics().Sum("gateway_websockets_active") }
 
 	conn, r := nodetest.Dial(t, node, getStart+upgradeHeaders+"X-Request-ID: websocket-1\r\n\r\n")
+	// The client gets the headers of the upstream's 101, and its own request ID.
 	expectHeaders(t, expectResponse(t, r, 101).Header, map[string]string{
 		"Upgrade":              "websocket",
 		"Connection":           "Upgrade",
@@ -156,7 +157,7 @@ func TestStopWaitsForWebSockets(t *testing.T) {
 	defer conn.Close()
 	_, _ = io.Copy(io.Discard, idle)
 
-	// The WebSocket still works.
+	// The WebSocket still works. Many round trips give a stop that wrongly closes it the time to do so.
 	for range 100 {
 		_, _ = io.WriteString(conn, "x")
 		expectNext(t, r, "x")
@@ -208,6 +209,7 @@ routes:
     connections: {max: 4, max_per_client: 2, wait_ms: 0}
 `, "max_connections_per_client: 3")
 
+	// The default upstream accepts WebSockets. These stay open.
 	for range 10 {
 		_, r := nodetest.Dial(t, node, "GET /ws HTTP/1.1\r\nHost: a\r\n"+upgradeHeaders+"\r\n")
 		expectResponse(t, r, http.StatusSwitchingProtocols)
@@ -236,7 +238,8 @@ routes:
 	open("text/plain", 429)
 }
 
-// Open WebSockets hold permits of max_in_flight, of which one address gets a quarter.
+// Open WebSockets hold permits of max_in_flight, of which one address gets a quarter. The lower numbers under
+// connections do not apply to them.
 func TestOpenWebSocketsOfOneClientAreLimited(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `

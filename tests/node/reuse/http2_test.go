@@ -60,6 +60,7 @@ func TestAbortedUploadDoesNotBlockItsHTTP2Connection(t *testing.T) {
 	_ = client.Close()
 	nodetest.WaitForLog(t, node, `"path":"/aborted"`)
 
+	// The upstream responds only to a complete body, so a 200 shows that the byte got through.
 	pool := &balancer{t: t, node: node}
 	if resp, _ := pool.send(withBody("POST", "/next", "x")); resp.StatusCode != 200 {
 		t.Errorf("the next POST got status %d, want 200", resp.StatusCode)

@@ -117,6 +117,7 @@ func TestNextUserGetsTheirOwnResponse(t *testing.T) {
 			wantStatus:     401,
 		},
 		{
+			// The body has 90 kB, more than the 64 KiB that the gateway buffers.
 			name:           "an ignored WebSocket",
 			request:        get("/odd", upgrade),
 			response:       response(200, strings.Repeat(smuggled, 3)),
@@ -138,6 +139,7 @@ func TestNextUserGetsTheirOwnResponse(t *testing.T) {
 			wantStatus:     403,
 		},
 		{
+			// Negotiate logs in the connection, not the request.
 			name:           "a Kerberos login",
 			request:        get("/odd", "Authorization: Negotiate a\r\n"),
 			response:       ok,
@@ -145,6 +147,7 @@ func TestNextUserGetsTheirOwnResponse(t *testing.T) {
 			wantStatus:     200,
 		},
 		{
+			// A faulty upstream may still send the two bytes, here and after the 204.
 			name:           "HEAD",
 			request:        withBody("HEAD", "/odd", ""),
 			response:       "HTTP/1.1 200 X\r\nContent-Length: 2\r\n\r\n",
@@ -180,7 +183,8 @@ func TestNextUserGetsTheirOwnResponse(t *testing.T) {
 			wantStatus: 413,
 		},
 
-		// The gateway answers these itself, and must not take the rest of a body for the next request.
+		// The gateway answers these itself, and must not take the rest of a body for the next request. It either reads
+		// that rest or closes the connection. The rows with wantReuse allow only the first.
 		{
 			name:       "a refused small upload",
 			request:    withBody("POST", "/private", ordinary),
@@ -206,12 +210,14 @@ func TestNextUserGetsTheirOwnResponse(t *testing.T) {
 		t.Run(testutil.CaseName(test.name), func(t *testing.T) {
 			t.Parallel()
 			pool := &balancer{t: t, node: startNode(t, "http://"+listen(t, test.serveUpstream))}
+			// This opens both connections, so that the odd request meets used ones.
 			upstreamConn := pool.checkPost("before")
 
 			if resp, _ := pool.send(test.request); resp.StatusCode != test.wantStatus {
 				t.Errorf("the first user got status %d, want %d", resp.StatusCode, test.wantStatus)
 			}
 
+			// Several POSTs, in case a leftover of the odd request hits only a later one.
 			for i := range 3 {
 				laterConn := pool.checkPost(fmt.Sprint("after ", i))
 				if test.wantReuse && laterConn != upstreamConn {

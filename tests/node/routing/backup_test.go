@@ -30,7 +30,7 @@ routes:
 	defer running.Wait()
 	defer stop()
 
-	// waitUntilOnly waits until one upstream gets 20 requests, and the other one none.
+	// waitUntilOnly waits until one upstream gets 20 requests (an arbitrary streak), and the other one none.
 	waitUntilOnly := func(used, other *harness.Upstream) {
 		t.Helper()
 		testutil.Eventually(t, used.Addr+" gets all requests", func() bool {
@@ -51,7 +51,7 @@ routes:
 	main.Stop()
 	waitUntilOnly(backup, main)
 
-	main.Start()
+	main.Start() // its breaker lets a trial through after open_ms
 	waitUntilOnly(main, backup)
 
 	stop()

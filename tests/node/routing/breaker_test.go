@@ -8,7 +8,8 @@ import (
 
 func TestBreakerCanBeSwitchedOff(t *testing.T) {
 	t.Parallel()
-	// Without failure_ratio, a request that comes a second late would be a trial.
+	// One failure opens this breaker for an hour. failure_ratio only turns off trial requests: on a slow machine, one
+	// could pass the open breaker, and get a 502 instead of the 503.
 	const on = `
 routes: [{path: "/*", upstream: "${UPSTREAM}", breaker: {failures: 1, failure_ratio: 1, open_ms: 3600000}}]`
 
@@ -41,6 +42,7 @@ routes:
 				node.Get("/").CheckProblem(t, 502, "upstream-failed")
 			}
 
+			// Switched on again, the breaker starts closed.
 			nodetest.Reload(t, node, nodetest.ConfigFile(on))
 			expectBreakerToOpen()
 		})

@@ -48,8 +48,9 @@ routes:
 			wantUpstream: "app",
 			wantURI:      "/own/a",
 			wantReceived: []string{"Host: a.example"},
-			wantHeaders:  []string{"Set-Cookie: id=1; SameSite=None; Secure"},
-			wantAbsent:   "Content-Encoding",
+			// The route replaces the default SameSite, and keeps the default Secure.
+			wantHeaders: []string{"Set-Cookie: id=1; SameSite=None; Secure"},
+			wantAbsent:  "Content-Encoding",
 		},
 		{
 			request:     "GET /api/old?a",
@@ -88,11 +89,13 @@ routes:
   - {path: ["/old/:id/*", "/old/x/:id/*"], redirect: "/new/:id/*"}
   - {path: ["/dav/*", "/remote/dav/*"], rewrite: "/files/*", upstream_host: dav, upstream: "http://dav"}
 `, []exampleCase{
+		// The parameter of the rewrite replaces the client's.
 		{request: "GET /u/ann/a?id=1", wantUpstream: "app", wantURI: "/people/a?id=ann"},
 		{request: "GET /v1/users/7/a", wantUpstream: "app", wantURI: "/people/a?id=7"},
 		{request: "GET /old/7/a", wantStatus: 308, wantHeaders: []string{"Location: /new/7/a"}},
 		{request: "GET /old/x/7/a", wantStatus: 308, wantHeaders: []string{"Location: /new/7/a"}},
 		{
+			// The Destination of WebDAV is rewritten too, even if it uses another path of the route.
 			request:      "MOVE /dav/a",
 			headers:      []string{"Destination: http://a.example/remote/dav/b"},
 			wantUpstream: "dav",
@@ -157,6 +160,7 @@ routes:
 		},
 		{request: "GET /maps/a?apikey=wrong", wantStatus: 401},
 		{
+			// A browser is sent from the root of a stripped prefix to its form with a slash.
 			request:     "GET /maps?apikey=key-of-ann",
 			headers:     []string{"Accept: text/html"},
 			wantStatus:  308,

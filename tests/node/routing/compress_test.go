@@ -78,6 +78,7 @@ func TestResponsesAreCompressedAsTheClientAsks(t *testing.T) {
 		// The upstream's ranges do not apply to the compressed body.
 		want := headerValues{"Vary": "Accept-Encoding", "Accept-Ranges": "", "Content-Encoding": coding}
 		nodetest.CheckHeaders(t, what, resp.Header, want)
+		// A third is a loose bound, which only shows that the body is really compressed.
 		if len(resp.Body) > size/3 {
 			t.Errorf("%s: got %d bytes, want at most a third of %d", what, len(resp.Body), size)
 		}
@@ -99,6 +100,7 @@ func TestResponsesAreCompressedAsTheClientAsks(t *testing.T) {
 		}
 	}
 
+	// The 2000 bytes are those of an uncompressed response. No request has logged an error.
 	nodetest.WaitForLog(t, node, `"path":"/plain/"`, `"bytes_out":2000`)
 	if line := node.Log.Line(`"error"`); line != "" {
 		t.Errorf("the log has an error: %s", line)
@@ -107,6 +109,7 @@ func TestResponsesAreCompressedAsTheClientAsks(t *testing.T) {
 	resp := node.Get("/off/?size=2000", "Accept-Encoding", "gzip")
 	nodetest.CheckHeaders(t, "a route without compress", resp.Header, headerValues{"Content-Encoding": "", "Vary": ""})
 
+	// HEAD has no body to compress, so it describes the original.
 	resp = harness.Request(t, "HEAD", node.URL("/plain/?size=2000"), "", "Accept-Encoding", "gzip")
 	nodetest.CheckHeaders(t, "HEAD", resp.Header, headerValues{
 		"Content-Length":   "2000",
@@ -156,7 +159,7 @@ func TestCompressedResponsesCanBeRevalidated(t *testing.T) {
 		f(path, "gzip", `W/"v1+gzip"`)
 		f(path, "zstd", `W/"v1+zstd"`)
 		f(path, "identity", `"v1"`)
-		f(path+"?weak=W/", "gzip", `W/"v1"`)
+		f(path+"?weak=W/", "gzip", `W/"v1"`) // a weak tag already covers all codings
 	}
 
 	// Some clients drop the W/.
@@ -165,6 +168,7 @@ func TestCompressedResponsesCanBeRevalidated(t *testing.T) {
 			t.Errorf("%s: a tag without W/ got status %d", path, got)
 		}
 	}
+	// The 304 has the tag in the form that the gateway has issued.
 	resp := node.Get("/plain/", "If-None-Match", `"v1+gzip"`)
 	resp.CheckStatus(t, "If-None-Match without W/", 304)
 	nodetest.CheckHeaders(t, "the 304", resp.Header, headerValues{"Etag": `W/"v1+gzip"`})

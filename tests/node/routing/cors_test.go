@@ -13,7 +13,7 @@ func TestBrowsersCanReadTheHeadersOfARejection(t *testing.T) {
 cors: {allow_origins: ["*"]}
 routes: [{path: /a, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 1, per: day}}]
 `)
-	node.Get("/a")
+	node.Get("/a") // takes the only token
 	resp := node.Get("/a", "Origin", "https://app.example.com")
 	if resp.Status != 429 {
 		t.Fatalf("got status %d, want 429", resp.Status)

@@ -107,7 +107,8 @@ func exampleCases() map[string][]exampleCase {
 				request:      "GET /api/global/self",
 				wantUpstream: "worker",
 				wantURI:      "/api/global/self",
-				wantHeaders:  []string{"X-Ratelimit-Limit: 40"},
+				// This is the burst of the limit "api". Webhooks have their own limit of 10.
+				wantHeaders: []string{"X-Ratelimit-Limit: 40"},
 			},
 			{
 				request:      "POST /api/webhooks/1",
@@ -122,6 +123,7 @@ func exampleCases() map[string][]exampleCase {
 				wantReceived: []string{"Host: minio-service"},
 			},
 			{
+				// This spelling would avoid the limit of /api/*. A browser gets the example's error page.
 				request:        "GET /API/x",
 				headers:        []string{"Accept: text/html"},
 				wantStatus:     400,
@@ -166,6 +168,7 @@ func exampleCases() map[string][]exampleCase {
 		},
 		"huly": {
 			{
+				// A path that is a JWT goes to the transactor, and one that only begins like it does not.
 				request:      "GET /eyJhbGci.e30.c2ln?sessionId=1",
 				wantUpstream: "transactor",
 				wantURI:      "/eyJhbGci.e30.c2ln?sessionId=1",
@@ -195,6 +198,7 @@ func exampleCases() map[string][]exampleCase {
 				wantReceived: []string{"Authorization: Bearer t"},
 			},
 			{
+				// The route's authorization service signs the request for the object store.
 				request:      "GET /media/1/a.png",
 				wantUpstream: "minio",
 				wantURI:      "/docs-media/1/a.png",
@@ -284,6 +288,7 @@ func exampleCases() map[string][]exampleCase {
 			},
 			{request: "GET /auth/v1/verify?token=1", wantUpstream: "gotrue", wantURI: "/verify?token=1"},
 			{request: "GET /auth/v1/user", wantStatus: 401, wantBodyPrefix: `{"message": `},
+			// Only the key of service_role has the scope for the metrics.
 			{request: "GET /customer/v1/privileged/metrics", headers: []string{"apikey: anon-key"}, wantStatus: 403},
 			{
 				request:      "GET /customer/v1/privileged/metrics",
@@ -342,6 +347,7 @@ routes:
     request_headers: {set: {X-Url: "{scheme}://{host}{uri}"}}
 `, []exampleCase{
 		{
+			// The plain port redirects without checking the key, and keeps it.
 			request:     "GET http://a.example/e/1?apikey=k",
 			wantStatus:  308,
 			wantHeaders: []string{"Location: https://a.example/e/1?apikey=k"},
@@ -352,6 +358,7 @@ routes:
 			wantHeaders: []string{"Location: /new/7/a?b=c", "X-Frame-Options: DENY"},
 		},
 		{
+			// The key reaches the upstream neither in the query nor through {uri}.
 			request:      "GET /e/1?apikey=anon-key&a=b",
 			wantUpstream: "app",
 			wantURI:      "/e/1?a=b",

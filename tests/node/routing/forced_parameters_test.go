@@ -52,6 +52,7 @@ routes:
 	node.Get("/tenant", "Authorization", nodetest.TokenWith(t, nil)).CheckProblem(t, 403, "forbidden")
 	node.Get("/tenant", "Authorization", annOf([]string{})).CheckProblem(t, 403, "forbidden")
 	node.Get("/filter").CheckProblem(t, 403, "forbidden")
+	// The log tells the operator which value was missing.
 	nodetest.WaitForLog(t, node, "routes[0].rewrite needs {claim:tenant}")
 }
 

@@ -25,7 +25,8 @@ func TestSpellingIsRefusedOnlyIfItAvoidsSomething(t *testing.T) {
 		})
 	}
 
-	// Each case has the keys in which /reports differs from /*.
+	// Each case has the keys in which /reports differs from /*. Keys that only describe a route, select its requests
+	// or deliver its messages are harmless, and so are empty ones. All others count as rules.
 
 	for keys, status := range map[string]int{
 		`timeout_ms: 60000`: 200,
@@ -61,6 +62,7 @@ routes:
 `, statuses{"/reports/": status, "/Reports": status, "//reports": status, "/reports;a=b": status})
 	}
 
+	// Each path may be read as that of another route, but no route has a rule.
 	f("a parameter", `
 routes:
   - {path: /users/me}
@@ -68,6 +70,7 @@ routes:
   - {path: /*}
 `, statuses{"/users/Me": 200, "/users/ann/": 200, "/users/a%2Fb": 200})
 
+	// /reports/ is served by /*, which asks for a token. /admin/ would avoid the scope.
 	f("equal rules", `
 routes:
   - &all {path: /*, auth_required: true, rate_limit: {rps: 9}, request_headers: {set: {X-A: b}}}
@@ -75,7 +78,8 @@ routes:
   - {<<: *all, path: /admin, require: {scope: admin}}
 `, statuses{"/reports/": 401, "/admin/": 400})
 
-	// With equal keys, the spelling matters only if each route has its own counts or decisions.
+	// With equal keys, the spelling matters only if each route has its own counts or decisions: a quota or a
+	// lockout without a name is counted for each route, and an authorization service may decide by the path.
 	for keys, status := range map[string]int{
 		`rate_limit: {name: calls, quota: 9, per: month}`:           200,
 		`rate_limit: {quota: 9, per: month}`:                        400,
@@ -89,6 +93,7 @@ routes:
 `, statuses{"/reports/": status, "/REPORTS": status})
 	}
 
+	// A guard is a route that restricts access. Both readings are within the open /public/*.
 	f("a guard around both routes", `
 routes:
   - {path: /*, auth_required: true}
@@ -96,6 +101,7 @@ routes:
   - {path: /public/reports}
 `, statuses{"/public/reports/": 200})
 
+	// The refused spellings come near an open path, but can also be read as one that only /admin/* matches.
 	f("a guard between both routes", `
 routes:
   - {path: /*}
@@ -103,6 +109,7 @@ routes:
   - {path: [/admin, /admin/public/*]}
 `, statuses{"/admin/public/x": 200, "/ADMIN/": 400, "//admin/PUBLIC/x": 400, "/admin%2FPUBLIC/x": 400})
 
+	// /a/ has its own route. Its other spellings go to /*, and could also be read as the guarded /a.
 	f("a guard that differs by a slash", `
 routes:
   - {path: /*}
@@ -110,6 +117,7 @@ routes:
   - {path: /a, auth_required: true}
 `, statuses{"/a/": 200, "/a%2F": 400, "/A/": 400})
 
+	// A URL parser takes //reports for a host, which leaves the path /admin.
 	f("a guard in another reading", `
 routes:
   - {path: /*}
@@ -124,6 +132,7 @@ routes:
   - {path: /reports, query: {all: "*"}, rate_limit: {rps: 9}}
 `, statuses{"/reports/": 200, "/reports/?all=1": 400})
 
+	// The variant has no rule of its own, but the CORS policy of its base route applies to it.
 	f("a variant of a route with a rule", `
 routes:
   - {path: /*}
@@ -131,18 +140,21 @@ routes:
   - {path: /reports, query: {all: "*"}}
 `, statuses{"/reports/?all=1": 400})
 
+	// /* would add compression, which can reveal the secrets in a page (BREACH).
 	f("a page that must not be compressed", `
 routes:
   - {path: /*, compress: true}
   - {path: /account}
 `, statuses{"/account/": 400})
 
+	// With %2F as a slash, the path is one of the second route, which would drop "password". The first forwards it.
 	f("one rewrite for different patterns", `
 routes:
   - {path: "/v/:id", rewrite: "/users/:id"}
   - {path: "/v/:id/:slug", rewrite: "/users/:id"}
 `, statuses{"/v/7/ann": 200, "/v/7%2Fpassword": 400})
 
+	// Decoded twice, the path is /a/../b/x. So a client could reach /b/x with the tokens of /a/*.
 	f("the bucket of an unrelated route", `
 routes:
   - {path: /a/*, rate_limit: {rps: 9}}

@@ -56,9 +56,11 @@ func TestForwardedHeaders(t *testing.T) {
 		"X-Forwarded-Prefix": "",
 	}
 
+	// Without a trusted proxy, all that the client has sent is ignored.
 	f(direct, all, ofConnection)
 
-	// The client is the last address that is not trusted.
+	// The client is the last address that is not trusted. The first host counts, the port follows from the scheme,
+	// and prefixes are joined.
 	f(proxied, all, headerValues{
 		"X-Real-IP":          "192.0.2.2",
 		"X-Forwarded-For":    "192.0.2.2, 127.0.0.1",
@@ -104,11 +106,12 @@ func TestClientCannotForgeItsAddressForTheUpstream(t *testing.T) {
 	received := make(chan http.Header, 2)
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { received <- r.Header })
 
+	// The upstream gets the list from the client on, which is the last address that is not trusted, and the peer.
 	for sent, want := range map[string]string{
 		"6.6.6.6, 192.0.2.1":               "192.0.2.1, 127.0.0.1",
 		"6.6.6.6, 192.0.2.1, 198.51.100.7": "192.0.2.1, 198.51.100.7, 127.0.0.1", // through a CDN
 		"6.6.6.6, 198.51.100.9, 192.0.2.1": "192.0.2.1, 127.0.0.1",               // the client names a trusted address
-		"6.6.6.6, unknown":                 "127.0.0.1",
+		"6.6.6.6, unknown":                 "127.0.0.1",                          // an invalid entry ends the search
 	} {
 		// For /guarded, the authorization service gets a request too.
 		for path, requests := range map[string]int{"/plain": 1, "/cached": 1, "/copied": 1, "/guarded": 2} {
@@ -201,18 +204,22 @@ routes:
 	}
 
 	for _, name := range []string{"X-HTTP-Method-Override", "X-HTTP-Method", "X-Method-Override"} {
+		// These methods have the same route as the POST.
 		f("/items/7", "PATCH", name, "PATCH")
 		f("/other", "delete", name, "delete")
+		// A list is no method, and no route accepts TRACE without naming it.
 		for _, value := range []string{"DELETE", "delete", "PATCH, DELETE", "TRACE"} {
 			f("/items/7", removed, name, value)
 		}
-		f("/ITEMS/7", removed, name, "DELETE") // many frameworks ignore the case
-		f("/items/7", removed, name, "PATCH", name, "DELETE")
+		f("/ITEMS/7", removed, name, "DELETE")                // many frameworks ignore the case
+		f("/items/7", removed, name, "PATCH", name, "DELETE") // one header with two methods
 	}
+	// A look-alike is always removed. Of different headers that disagree, only the first stays.
 	f("/items/7", removed, "X_HTTP_Method_Override", "DELETE")
 	f("/items/7", "PATCH", "X-HTTP-Method", "PATCH", "X-Method-Override", "DELETE")
 }
 
+// The header names GET, which has another route, so it is removed. Then it must not select the first route either.
 func TestRemovedMethodOverrideSelectsNoRoute(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `
@@ -226,7 +233,8 @@ routes:
 	}
 }
 
-// Another proxy may authenticate, and the services may have tracing of their own.
+// Another proxy may authenticate, and the services may have tracing of their own. No route here needs a token and
+// tracing is off, so the gateway neither removes, adds nor corrects these headers.
 func TestFeaturesThatAreOffChangeNoHeader(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, openRoute)
@@ -273,6 +281,7 @@ routes:
 
 	for path, want := range map[string]string{"/remove": "", "/set": "http://internal", "/middleware": ""} {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			// ?echo makes the upstream respond with the value of that header.
 			resp := node.For(t).Get(path+"?echo=Origin", "Origin", "https://app.example")
 
 			nodetest.CheckHeaders(t, path, resp.Header, headerValues{
@@ -297,6 +306,7 @@ routes:
 
 	node.Get("/", "X-Auth", "first-value", "X-Signature", "second-value")
 
+	// Each value appears as the first 16 bytes of its SHA-256. Finding the request under that key proves it.
 	hash := func(value string) string { return fmt.Sprintf("hash:%.16x", sha256.Sum256([]byte(value))) }
 	key := hash("first-value") + "," + hash("second-value")
 	if got := nodetest.LimitOf(t, node, "signed", key).Used; got != 1 {

@@ -124,13 +124,14 @@ routes:
 			t.Errorf("%s: the upstream received %s", path, got)
 		}
 	}
-	node.Get("/e/7").CheckProblem(t, 429, "rate-limited")
+	node.Get("/e/7").CheckProblem(t, 429, "rate-limited") // /e* matches /e too
 
 	metrics := node.MetricsPage().Body
 	if !strings.Contains(metrics, `route="hooks"`) || strings.Contains(metrics, `route="/hooks`) {
 		t.Error("the metrics do not use the name of the route")
 	}
 
+	// The OpenAPI document lists each path. It names the * within a segment part1.
 	document := node.Get("/openapi.json").Body
 	if !strings.Contains(document, `"/hooks/old/{id}"`) || !strings.Contains(document, `"/e{part1}/{id}"`) {
 		t.Errorf("paths are missing in %s", document)
@@ -186,6 +187,7 @@ routes: [{path: /a}, {path: /b}]
 			node.Get("/a", header, clients[0]).CheckStatus(t, "its third", 429)
 			node.Get("/a", header, clients[1]).CheckStatus(t, "another client", 200)
 
+			// Unlike a limit that all clients share, this one is shown in the headers.
 			policy := node.Get("/a", header, clients[2]).Header.Get("RateLimit-Policy")
 			if !strings.HasPrefix(policy, `"global-`) {
 				t.Errorf("the policy is %s, want the global limit", policy)
@@ -226,7 +228,7 @@ func TestMostSpecificVariantWins(t *testing.T) {
 		`{path: [/a, /b], headers: {Accept: "*"}, query: {service: wfs}, respond: {body: both}}`,
 	}
 
-	for range 2 {
+	for range 2 { // once for each order of the routes
 		slices.Reverse(routes)
 		node, _ := nodetest.Start(t, "routes: ["+strings.Join(routes, ", ")+"]")
 		f := func(want, target string, headers ...string) {
@@ -240,6 +242,8 @@ func TestMostSpecificVariantWins(t *testing.T) {
 			})
 		}
 
+		// The variant with the most conditions wins, and then the one with the longest values: wms beats *, and
+		// *+json* beats wms. Case does not matter, and any value of a repeated parameter can match.
 		f("base", "/a?other=wms", "Accept", "application/json")
 		f("any", "/a?service=x")
 		f("wms", "/b?a=1&SERVICE=WMS")
@@ -259,7 +263,8 @@ routes:
   - {path: ["/shop", "/store"], redirect: "/shop/"}
 `)
 
-	// Another spelling of a blocked path gets a 400, instead of passing through /*.
+	// Another spelling of a blocked path gets a 400, instead of passing through /*. /shop/ and /a//b are near no
+	// blocked path, although the blocking route also lists "/".
 	for target, want := range map[string]int{
 		"/internal/x":  403,
 		"//internal/x": 400,

@@ -30,6 +30,8 @@ func TestGuardCoversItsNearMisses(t *testing.T) {
 		})
 	}
 
+	// A pair is two routes that differ only in case or in a final slash. Each gets its own spelling, and that must
+	// not open other routes. Another spelling must not avoid a rate limit either. cost_from makes a login lockout.
 	f("unrelated pairs", `
 routes:
   - {path: /*}
@@ -60,6 +62,7 @@ routes:
   - {path: /FAQ, hosts: [h], redirect: /faq}
 `, statuses{"GET /ADMIN/x": 400, "GET /Faq": 200})
 
+	// The pair shows that the upstream tells the cases apart, so /FAQ/new is not taken for /faq/new.
 	f("a pair with routes below it", `
 routes:
   - {path: /*}
@@ -68,6 +71,7 @@ routes:
   - {path: /FAQ/*, redirect: /faq/*}
 `, statuses{"GET /FAQ/new": 308, "GET /faq/new": 200})
 
+	// Both paths match /u/:id/. Without the slash, only the second has a guard.
 	f("a pair with neighbors", `
 routes:
   - {path: /*}
@@ -77,6 +81,7 @@ routes:
   - {path: /u/root, auth_required: true}
 `, statuses{"GET /u/me/": 200, "GET /u/root/": 400})
 
+	// Only the two exact spellings are served. Decoded twice, the last path leads to /AB/x.
 	f("a pair with a guard", `
 routes:
   - {path: /*}
@@ -84,6 +89,7 @@ routes:
   - {path: /AB/*, auth_required: true}
 `, statuses{"GET /ab/x": 200, "GET /AB/x": 401, "GET /Ab/x": 400, "GET /ab/%252e%252e/AB/x": 400})
 
+	// Some servers drop ";x", which leaves the guarded /a/.
 	f("a redirect does not hide its guarded twin", `
 routes:
   - {path: /*}
@@ -92,6 +98,7 @@ routes:
   - {path: /a/*}
 `, statuses{"GET /a": 308, "GET /a/": 401, "GET /a/;x": 400, "GET /a/x": 200})
 
+	// /login/ matches /login/*, but many servers read it as /login. That is refused if it avoids a rule.
 	f("a slash", `
 routes:
   - {path: /*}
@@ -109,6 +116,7 @@ routes:
   - {path: /a/*, rate_limit: {rps: 9}}
 `, statuses{"GET /a/": 200})
 
+	// PHP and CGI run a script for any path after its name. The guard of /login.php covers only POST.
 	f("what follows a file name", `
 routes:
   - {path: /*}
@@ -127,6 +135,7 @@ routes:
 		"GET /admin.php/logo": 200,
 	})
 
+	// These are no scripts' names, even with a dot, so a longer path is another resource.
 	f("what follows another name", `
 routes:
   - {path: /*}
@@ -140,6 +149,7 @@ routes:
   - {path: /a.php/*}
 `, statuses{"GET /a.php/y": 200})
 
+	// A method passes only where a route names it for that path. HEAD counts as GET.
 	f("other methods", `
 routes:
   - {path: /*}
@@ -163,6 +173,7 @@ routes:
 		"PATCH /other":       200,
 	})
 
+	// A refusal and a lockout are guards. A plain rate limit is none.
 	f("other methods of a refusal, a lockout and a rate limit", `
 routes:
   - {path: /*}
@@ -171,6 +182,7 @@ routes:
   - {path: /c, methods: [GET], rate_limit: {rps: 9}}
 `, statuses{"POST /a": 405, "POST /b": 405, "POST /c": 200})
 
+	// The test asks for the host 127.0.0.1. Only /hook has a route that names POST.
 	f("other methods of a guard with hosts", `
 routes:
   - {path: /*}
@@ -178,6 +190,7 @@ routes:
   - {path: /hook, methods: [POST]}
 `, statuses{"POST /a": 405, "POST /hook": 200})
 
+	// The setting allows other spellings, but no other methods.
 	f("other methods with allow_ambiguous_path", `
 routes:
   - {path: /*}
@@ -185,6 +198,7 @@ routes:
   - {path: /a/*, allow_ambiguous_path: true}
 `, statuses{"POST /a/admin": 405, "GET /a/ADMIN": 200})
 
+	// A route without GET guards only its own methods. POST /b/items falls through to a stricter route.
 	f("public GET, protected POST", `
 routes:
   - {path: /*}
@@ -193,6 +207,8 @@ routes:
   - {path: /b/*, auth_required: true}
 `, statuses{"GET /a/x": 200, "POST /a/x": 401, "GET /b/items": 200, "POST /b/items": 401})
 
+	// Here and in the next case, /a/* has all rules of its guard, so it gets the POST and asks for a token.
+	// /b/* lacks the scope of its guard.
 	f("a broader route with more or fewer rules", `
 routes:
   - {path: /*}
@@ -210,6 +226,7 @@ routes:
   - {path: /b/*, auth_required: true, require: {scope: user}}
 `, statuses{"POST /a/x": 401, "POST /b/x": 405})
 
+	// /* leads to another upstream than the guard, so it cannot reach the guarded resource.
 	f("another upstream", `
 routes:
   - {path: /*}
@@ -249,6 +266,7 @@ func TestPreflightForAGuardedPathRevealsOnlyCORS(t *testing.T) {
 		t.Errorf("got %d bytes and %v, want no content", len(got.Body), got.Header)
 	}
 
+	// A browser's preflight has no body, so this is an ordinary OPTIONS, which the guard does not allow.
 	got = preflight("PUT", "/admin/x", "delete=1")
 	if got.Status != 405 || got.Header.Get("Allow") != "GET, PUT" {
 		t.Errorf("with a body: got %d and %v, want a 405", got.Status, got.Header)
@@ -262,6 +280,7 @@ func TestPreflightForAGuardedPathRevealsOnlyCORS(t *testing.T) {
 		}
 	}
 
+	// A guard with a cors section needs no upstream: the gateway responds itself.
 	if got := preflight("PUT", "/own/x", "").Status; got != 204 {
 		t.Errorf("with a cors section: got %d, want 204", got)
 	}

@@ -53,7 +53,7 @@ func TestProblemResponses(t *testing.T) {
 	nodetest.CheckHeaders(t, "the 405", resp.Header, headerValues{"Allow": "GET, HEAD, POST"})
 
 	node.Get("/users/1").CheckProblem(t, 401, "token-missing")
-	getAs("Basic YTpi").CheckProblem(t, 401, "token-missing")
+	getAs("Basic YTpi").CheckProblem(t, 401, "token-missing") // not a bearer token
 	twoTokens := []string{"Authorization", "Bearer " + harness.Token(t, "alice"), "Authorization", "Bearer another"}
 	node.Get("/users/1", twoTokens...).CheckProblem(t, 400, "ambiguous-credentials")
 
@@ -113,6 +113,7 @@ func TestConnectionsWithoutRequestAreNotLogged(t *testing.T) {
 	// Once a later request is in the log, a line for the connection would be there too.
 	node.Get("/open/x", "X-Request-ID", "the-only-one")
 	nodetest.WaitForLog(t, node, "the-only-one")
+	// Such a line would have the route "unmatched".
 	if got := node.Log.String(); strings.Contains(got, `"unmatched"`) {
 		t.Errorf("the connection is logged: %s", got)
 	}
@@ -155,6 +156,7 @@ routes:
 	resp := node.Get("/users/1", "Authorization", bearer)
 	resp.CheckProblem(t, 429, "rate-limited")
 	retryAfter := resp.Header.Get("Retry-After")
+	// The next token comes in a day, less the time since the first request. So only the digits are counted.
 	if len(retryAfter) != len("86400") {
 		t.Errorf("Retry-After is %q, want about a day in seconds", retryAfter)
 	}
@@ -210,6 +212,7 @@ routes: [{path: "/open/*", upstream: "${UPSTREAM}"}]
 			t.Errorf("a 429 of the global limit has the header %s", name)
 		}
 	}
+	// The next token comes in a day, less the time since the first request. So only the digits are counted.
 	if got := second.Header.Get("Retry-After"); len(got) != len("86400") {
 		t.Errorf("Retry-After is %q, want about a day in seconds", got)
 	}
@@ -261,10 +264,11 @@ func TestCORSAllowsOnlyTheListedOrigin(t *testing.T) {
 	}
 }
 
+// "builtin: {}" restores the default, which nodetest.Start would change for /metrics.
 func TestBuiltinEndpointsAreOnTheDataPortByDefault(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, nodetest.BasicRoutes, "builtin: {}")
-	node.Get("/open/x")
+	node.Get("/open/x") // creates the series that /metrics must show
 	testutil.Eventually(t, "the request is counted and no longer in flight", func() bool {
 		metrics := node.Metrics()
 		counted := metrics.Sum("http_requests_total", `method="GET"`, `route="/open/*"`, `status="2xx"`)

@@ -59,7 +59,7 @@ func TestPrefixRedirectsTranslatesLocations(t *testing.T) {
 	f("/shop/a", "/login?next=/a", "/shop/login?next=/a")
 	f("/shop/a", "/", "/shop/")
 	f("/shop/a", "/shop/login", "/shop/login")
-	f("/shop/a", node.URL("/login"), "/shop/login")
+	f("/shop/a", node.URL("/login"), "/shop/login") // the gateway's own host is dropped
 
 	// Relative paths and other sites stay as they are.
 	f("/shop/a", "login", "login")

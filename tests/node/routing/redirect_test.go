@@ -42,13 +42,14 @@ routes:
 
 	// The target gets the values of the request, and its query. "from=" removes a parameter.
 	f("POST /old/7/a%20b?x=%7Bip%7D&x", 308, "/new/7/a%20b?x=%7Bip%7D&x")
+	// A proxy's prefix is added to a path, but not to a URL with a host.
 	f("GET /old/7", 308, "/p/new/7", prefix)
 	f("GET /www/a?b", 308, "https://www.a.example/www/a?b")
 	f("GET /away/a?from=1&b=2", 308, "https://b.example/v2/a?lang=a%26b&b=2#top", prefix, "X-Lang: a&b")
 	f("GET /login?a=1", 308, "/in?next=%2Flogin%3Fa%3D1&a=1")
 	f("GET /private", 401, "")
 
-	// None of these leads to another site.
+	// None of these leads to another site, as a Location that begins with // or /\ would. Browsers ignore a tab.
 	f("GET /root///evil.example", 302, "/evil.example")
 	f(`GET /root/\evil.example`, 302, "/%5Cevil.example")
 	f("GET /go?b=evil.example", 308, "/evil.example")
@@ -60,16 +61,17 @@ routes:
 	f("GET /rabbit/a/", 308, "/rabbit/a")
 	f("GET /", 200, "")
 	f("GET /rabbit/", 200, "", browser)
-	f("GET /docs2/", 200, "")
+	f("GET /docs2/", 200, "") // /docs2 would redirect back
 
 	// Only a browser that gets the root of a stripped prefix needs the slash, for relative links.
 	f("GET /rabbit?a=b", 308, "/rabbit/?a=b", browser)
 	f("GET /rabbit", 200, "", "Accept: */*")
 	f("POST /rabbit", 200, "", browser)
-	f("GET /exact", 200, "", browser)
+	f("GET /exact", 200, "", browser) // the route does not match /exact/
 }
 
-// The parameters of a rewrite come first, and replace the client's in any spelling. "debug=" only removes one.
+// The parameters of a rewrite come first, and replace the client's in any spelling. "debug=" only removes one, and
+// so does "by", because no request has X-By. Values from the path are escaped, so they cannot add a parameter.
 func TestRewriteChangesTheQuery(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `

@@ -26,12 +26,14 @@ routes:
 	}
 
 	// Each route admits one request, for all its hosts together. The case and the port do not matter.
+	// A wildcard does not match the bare domain.
 	expect("a.example", 200)
 	expect("A.example:8080", 429)
 	expect("x.b.example", 200)
 	expect("y.b.example", 429)
 	expect("b.example", 404)
 
+	// Both routes have the same path, so the label needs the host.
 	if node.Metrics().Sum("http_requests_total", `route="a.example/x"`) == 0 {
 		t.Error("/metrics does not name the host of a route")
 	}
@@ -104,6 +106,7 @@ routes:
       remove: [X-Request-ID]
     rate_limit: {rate: 1, per: day, burst: 1, key_by: ip}
 `)
+	// The rules also win over the headers that the upstream and the gateway set, such as X-Request-ID.
 	want := headerValues{
 		"Strict-Transport-Security": "max-age=1",
 		"Content-Type":              "changed",
@@ -262,7 +265,7 @@ routes:
 	f("all", "X-Beta", "2")
 	f("all", "X-Team", "blue")
 	f("beta", "X-Beta", "1")
-	f("beta", "X-Beta", "2", "X-Beta", "1")
+	f("beta", "X-Beta", "2", "X-Beta", "1") // any value can match
 	f("beta of a team", "X-Beta", "1", "x-team", "blue")
 }
 

@@ -49,6 +49,7 @@ routes:
   - {path: "/*", upstream: "${UPSTREAM}"}
 `, "body")
 
+	// Anybody can send a preflight, so a route that is not written for it returns only the CORS headers.
 	f("only a broader route, which drops the body", `
 routes:
   - {path: "/api/*", upstream: "${UPSTREAM}", methods: [GET, PUT], auth_required: true}

@@ -34,6 +34,7 @@ routes:
       add: {X-Role: "{claim:team}", Cookie: "team={header:X-In}"}`)
 
 	// The placeholders are filled in. A client's value is neither expanded again, nor can it begin another header.
+	// X-Copy sees the X-User-ID that the gateway has set from the token. X-Json has braces, but no placeholder.
 	resp := node.Get("/a?q=x%0D%0AX-Evil:+1",
 		"Authorization", annOfTeam(t, "blue"), "X-In", "{user}", "Cookie", "b=1; c=2")
 	checkReceived(t, resp, headerValues{
@@ -59,7 +60,8 @@ routes:
 	})
 }
 
-// An environment variable, such as a password, may contain braces. They are text, and not a placeholder.
+// An environment variable, such as a password, may contain braces. They are text, and not a placeholder. $$ is an
+// escaped $, so only the last {ip} in the body is filled in.
 func TestVariablesAreNoRequestValues(t *testing.T) {
 	t.Parallel()
 	node := harness.Start(t, nodetest.ConfigFile(`
@@ -96,6 +98,7 @@ routes:
 
 	f("/text", `<"`, headerValues{"Content-Type": "text/plain; charset=utf-8", "Cache-Control": ""})
 	f("/html", "<p>&lt;&#34;", headerValues{"Content-Type": "text/html", "Cache-Control": ""})
+	// {ip} is outside a JSON string, so it gets quotes. It is not in the URL, hence no-store.
 	f("/json", `{"q": "\u003c\"", "ip": "127.0.0.1"}`,
 		headerValues{"Content-Type": "application/json", "Cache-Control": "no-store"})
 }
@@ -125,7 +128,7 @@ routes:
 		{a: "1", b: "2", wantHit: true},
 		{a: "3", b: "2"},
 		{a: "1", b: "3"},
-		{a: "12"}, // is not "1" and "2"
+		{a: "12"}, // the key must not run "1" and "2" together
 		{},
 	}
 	for _, step := range steps {
@@ -221,6 +224,7 @@ routes:
 
 			got := harness.RequestRaw(t, node.Addr, request)
 
+			// X-Query shows that the value was really used.
 			if got.Status != wantStatus || got.Header.Get("X-Query") == "" || got.Header.Get("X-Evil") != "" {
 				t.Fatalf("%s: the client received status %d and %v", target, got.Status, got.Header)
 			}

@@ -28,6 +28,7 @@ routes:
   - {path: /named, rate_limit: {name: shared, rate: 2, per: day}}
   - {path: /named, headers: {X-Canary: always}, rate_limit: {name: shared, rate: 2, per: day}}
 `)
+	// The upstream rejects every password, so a 401 shows that the request has passed the limits.
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
 	const variant, base = "always", "no" // values of X-Canary
 	const admitted, limited = 401, 429
@@ -152,7 +153,8 @@ routes:
 }
 
 // A secret in a condition is the usual way to admit only a CDN. Wherever a route has a secret, it must appear neither
-// in Redis, nor in the log, nor on the admin port.
+// in Redis, nor in the log, nor on the admin port. The two variants of /c inherit the secret query and scope of
+// their base route.
 func TestSecretsInConditionsStaySecret(t *testing.T) {
 	t.Parallel()
 	const adminToken = "a-token-for-the-admin-port"
@@ -185,6 +187,7 @@ routes:
 		"Redis":   fmt.Sprint(redis.Client.Keys(t.Context(), "*").Val()),
 		"the log": node.Log.String(),
 	}
+	// /routes/N describes the route with that index, counted from 0.
 	for _, page := range []string{
 		"/cluster", "/refusals", "/routes/1", "/routes/2", "/routes/3", "/routes/4", "/config", "/metrics",
 	} {

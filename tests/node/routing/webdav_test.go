@@ -33,6 +33,7 @@ routes:
 		})
 	}
 
+	// In any form of URL, these paths belong to another route, or an upstream may read them so.
 	for _, prefix := range []string{"http://a", "https://a:8443", "//a", ""} {
 		for _, path := range []string{
 			"/dav/private/x", "/private/x", "/dav/private%2Fx", "/dav//private/x", "/dav/%70rivate/x", "/dav/PRIVATE/x",
@@ -40,6 +41,7 @@ routes:
 			f("bad-destination", prefix+path)
 		}
 	}
+	// Another host, a path with "..", a relative path, and two destinations
 	f("bad-destination", "http://other.example/dav/y")
 	f("bad-path", "http://a/dav/b/../private/x")
 	f("bad-path", "private/x")
@@ -87,9 +89,11 @@ routes:
 	f("COPY /dav/a", "/dav/private/b", upstream.URL+"/v1/private/b")
 	f("COPY /dav/a", "https://dav.example/eu/dav/b", upstream.URL+"/v1/b", "X-Forwarded-Prefix", "/eu")
 	f("COPY /old/a", "https://dav.example/old/b", upstream.URL+"/new/b")
+	// With preserve_host, the upstream's address is the Host of the request.
 	f("MOVE /host/a", "https://dav.example/host/b", "http://"+node.Addr+"/host/b")
 	f("POST /dav/a", "https://other.example/b", "https://other.example/b") // an application's own header
 
+	// With translate_destination: false, the upstream gets the original, and the headers to compare it with.
 	for prefix, wantScriptName := range map[string]string{"/as-is": "", "/cal": "/cal"} {
 		destination := "https://dav.example" + prefix + "/b"
 		resp := f("MOVE "+prefix+"/a", destination, destination)

@@ -76,7 +76,8 @@ func TestAccessLogAccountsForTheTime(t *testing.T) {
 			want:            map[string]float64{"duration_ms": 14, "queue_ms": 7, "upstream_ms": 7},
 		},
 		{
-			name:            "queue for a connection",
+			name: "queue for a connection",
+			// Both requests have one client, so max_per_client is raised to let the second wait.
 			setting:         `connections: {max: 1, max_per_client: 9, wait_ms: 1000}`,
 			path:            "/",
 			isBehindAnother: true,
@@ -220,6 +221,8 @@ routes:
 		// Together, these requests cause every optional field.
 		node.get("/busy")
 		node.send(http.MethodPut, "/busy", strings.Repeat("a", 100_000)) // too large for a retry
+
+		// The second exceeds the shadow limit, and the third the real one.
 		for range 3 {
 			node.get("/limited")
 		}

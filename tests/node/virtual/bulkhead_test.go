@@ -159,7 +159,7 @@ routes:
 		name          string
 		piles         []pile
 		bodyBytes     int // of all requests
-		healthyAtOnce int // requests for /healthy that must all be served
+		healthyAtOnce int // requests for /healthy that must all be served: a lower bound, not the exact room
 	}{
 		{
 			name:          "one service with two backends hangs",
@@ -255,6 +255,7 @@ routes:
 			wantAdmitted: wholeNode,
 		},
 		{
+			// A list of upstreams has a bulkhead of its own.
 			name:         "beside a list that has the same upstream",
 			nextLine:     `  - {path: /cart, upstreams: [{url: "http://192.0.2.1"}, {url: "http://192.0.2.2"}]}`,
 			wantAdmitted: upstreamShare,
@@ -265,6 +266,7 @@ routes:
 			wantAdmitted: wholeNode,
 		},
 		{
+			// The service is only a step on the way to the shop, so no room is kept for it.
 			name:         "behind an authorization service",
 			nextLine:     `forward_auth: {url: "http://192.0.2.9/check"}`,
 			wantAdmitted: wholeNode,
@@ -358,7 +360,7 @@ routes:
 				patience, giveUp := context.WithCancel(b.Context())
 				clients.pileUp(patience, test.path, tooMany)
 				giveUp()
-				time.Sleep(time.Minute)
+				time.Sleep(time.Minute) // ample time for their requests to end
 
 				clients.expectAdmitted(test.path, tooMany, test.wantAdmitted)
 			})
@@ -458,6 +460,7 @@ routes:
   - {path: "/shop/*", upstream: "http://192.0.2.1", middleware: [hang]}
 `)
 
+		// These pass the service, and then hang in the middleware, where they count for the shop's upstream.
 		clients.expectAdmitted("/shop/item", tooMany, upstreamShare)
 
 		clients.expectStatus("/blog/post", http.StatusOK)
@@ -477,7 +480,7 @@ routes:
 		ann := []string{"Cookie", "session=ann"}
 		clients.get("/admin/page", ann...) // caches the service's answer
 
-		// The service hangs for this path, so these requests fill its share.
+		// The service hangs for this path, so these requests fill its share. The rest is kept for the upstream.
 		clients.expectAdmitted("/admin/hang", tooMany, upstreamShare)
 		if got := clients.get("/admin/page", ann...); got != http.StatusOK {
 			b.Errorf("with a fresh answer: got status %d, want 200", got)
@@ -515,6 +518,7 @@ routes:
 		clients.get("/shop/cart", ann...)
 		clients.expectAdmitted("/shop/item", tooMany, upstreamShare)
 
+		// Twice: the first refusal must not erase the failure.
 		for i := range 2 {
 			if got := clients.get("/shop/cart", ann...); got != http.StatusOK {
 				b.Errorf("request %d with the stale answer: got status %d, want 200", i, got)
@@ -540,6 +544,7 @@ routes:
 		const wantAdmitted = 2 + 28 // the burst, and seven eighths of the 32 that can wait
 		clients.expectAdmitted("/shop/item", 40, wantAdmitted)
 
+		// The blog runs two requests at once, and its other two fit into the rest of the queue.
 		if got := clients.countServed("/blog/post", 4); got != 4 {
 			b.Errorf("%d of 4 requests were served, of which two must wait", got)
 		}
@@ -616,7 +621,7 @@ func TestBackgroundFetchesCountForTheirUpstream(t *testing.T) {
 		// When there is room again, four of those fetches can start: background fetches get a quarter of the node,
 		// which is 16, and one route gets seven eighths of these, which is 14.
 		giveUp()
-		time.Sleep(10 * time.Second)
+		time.Sleep(10 * time.Second) // for the abandoned requests to end
 		readItems(10, 20)
 		clients.expectAdmitted("/shop/new", tooMany, upstreamShare-14)
 	})
