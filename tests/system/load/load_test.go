@@ -114,8 +114,9 @@ func TestThresholdsFailOnlyIfTheGatewayMisbehaves(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "k6 scripts", "node")
 
-	// steadyScript offers SHARE times 1,000 requests a second, so a short run has 150. clusterScript offers three times
-	// each rate: 150 requests of a user, who may send 30 + 50, and 300 of an address, which may send 50 + 100.
+	// steadyScript offers SHARE times 1,000 requests a second, so a short run has 150; with the profile throughput, it
+	// sends at full speed instead. clusterScript offers three times each rate: 150 requests of a user, who may send 30
+	// + 50, and 300 of an address, which may send 50 + 100.
 	short := []string{"DURATION=300ms", "SHARE=0.5", noLatencyLimit}
 	throughput := append([]string{"PROFILE=throughput"}, short...)
 	flood := []string{"SECONDS=1", "USER_RPS=50", "USER_BURST=30", "IP_RPS=100", "IP_BURST=50"}
@@ -190,6 +191,7 @@ func TestThresholdsFailOnlyIfTheGatewayMisbehaves(t *testing.T) {
 			wantMissed: []string{latency},
 		},
 		{
+			// The script also checks that each 429 has a number in Retry-After.
 			name:    "exactly the limit",
 			script:  clusterScript,
 			env:     flood,
@@ -343,7 +345,7 @@ func TestSteadyLoadPassesOnTheShippedConfig(t *testing.T) {
 	harness.WaitForMembers(t, nodes)
 	gateway := balance(t, nodes)
 
-	env := []string{"DURATION=300ms", "SHARE=0.1", noLatencyLimit} // 30 requests; the smallest burst is 150
+	env := []string{"DURATION=300ms", "SHARE=0.1", noLatencyLimit} // 30 requests, far below the smallest burst, 150
 	if missed, output := runScript(t, steadyScript, gateway, env...); len(missed) > 0 {
 		t.Errorf("missed %q, want none:\n%s", missed, output)
 	}
@@ -364,7 +366,8 @@ func TestClusterLoadFindsNodesThatDoNotShareLimits(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "k6 scripts", "node")
 
-	// The script sends three times the rate, and expects a burst of 11, and 10 a second for 1 s.
+	// The script sends three times the rate, and expects the 21 of the routes: a burst of 11, and 10 a second for 1 s.
+	// The retries of the routes are only for a busy machine.
 	env := []string{
 		"JWT_SECRET=" + harness.Secret,
 		"SECONDS=1",

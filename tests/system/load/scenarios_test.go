@@ -67,6 +67,7 @@ func TestScenariosHaveTheLimitsOfTheShippedConfig(t *testing.T) {
 		}
 	}
 
+	// Both files have the same limits, with the same numbers.
 	if len(want) != len(file.Limits) {
 		t.Errorf("config.yaml has the limits %v, scenarios.json %v", want, file.Limits)
 	}
@@ -90,7 +91,7 @@ func TestSteadyLoadIs70PercentOfTheGlobalLimit(t *testing.T) {
 		totalRPS += target.Share * file.Limits[target.Limit].RPS * clients
 	}
 
-	if want := 0.7 * file.Limits["global"].RPS; math.Abs(totalRPS-want) > 1e-6 {
+	if want := 0.7 * file.Limits["global"].RPS; math.Abs(totalRPS-want) > 1e-6 { // only for rounding
 		t.Errorf("the steady load is %v requests per second, want %v", totalRPS, want)
 	}
 }

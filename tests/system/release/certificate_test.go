@@ -36,7 +36,8 @@ const issueChain = `
 	issue site $ecdsa $intermediate
 `
 
-// nginx reads its certificate at each handshake, so a file that it cannot serve would take HTTPS down at once.
+// nginx reads its certificate at each handshake, so a file that it cannot serve would take HTTPS down at once. The
+// script tries a handshake first, so the errors from "a short key" on are in the words of OpenSSL or of the system.
 func TestCertificateScriptKeepsTheOldFileUnlessTheNewOneWorks(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -50,6 +51,7 @@ func TestCertificateScriptKeepsTheOldFileUnlessTheNewOneWorks(t *testing.T) {
 			wantError: "site.pem has no certificate in PEM format",
 		},
 		{
+			// Its last line and the first line of the root become one.
 			name:      "an intermediate without a final line ending",
 			prepare:   `printf %s "$(cat intermediate.pem)" >>site.pem && cat root.pem >>site.pem`,
 			wantError: "has a damaged certificate",
@@ -120,6 +122,7 @@ func TestCertificateScriptKeepsTheOldFileUnlessTheNewOneWorks(t *testing.T) {
 // certbot's cert.pem, in place of fullchain.pem, is a file that nginx serves and that clients reject.
 func TestCertificateScriptKeepsTheTrustOfClients(t *testing.T) {
 	t.Parallel()
+	// With SSL_CERT_FILE, the machine trusts the root, as clients would. nginx has the complete chain.
 	const installTrustedChain = `
 		export SSL_CERT_FILE=root.pem
 		cat site.pem intermediate.pem site.key >secrets/tls/site.pem
@@ -141,6 +144,8 @@ func TestCertificateScriptKeepsTheTrustOfClients(t *testing.T) {
 	}
 }
 
+// The installed file has the key and each certificate that site.pem had. The old file is no trusted chain, so the new
+// one need not be one either.
 func TestCertificateScriptInstallsOrdinaryFiles(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -200,7 +205,8 @@ func TestCertificateScriptInstallsOrdinaryFiles(t *testing.T) {
 
 // renewCertificate runs the commands of issueChain and of prepare, and then deploy/certificate.sh with site.pem and
 // site.key. It returns the file that nginx has afterwards, and what the commands have printed. Unless prepare changes
-// it, that file has oldCertificate at first. expired.pem and expired.key exist too.
+// it, that file has oldCertificate at first. expired.pem and expired.key exist too. It fails the test if the script
+// leaves a temporary file beside that of nginx.
 func renewCertificate(t *testing.T, prepare string) (installed, output string, err error) {
 	t.Helper()
 	harness.Require(t, "deploy/certificate.sh", "openssl")

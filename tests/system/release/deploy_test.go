@@ -17,7 +17,8 @@ import (
 
 // rollingRestart returns a command that runs deploy/rolling.sh with the fake Docker of testdata/rolling. That Docker
 // keeps a line "name health" for each container in the file state, and the ACL rules for Redis in state.acl. It
-// calls new containers new1, new2 and so on, and gives them the health in NEW. HEALTH_TIMEOUT is in seconds.
+// calls new containers new1, new2 and so on, and gives them the health in NEW. HEALTH_TIMEOUT is how many seconds the
+// script waits for one to be healthy. Redis runs with OLD_PASSWORD, and .env has NEW_PASSWORD.
 func rollingRestart(state string, env ...string) *exec.Cmd {
 	cmd := exec.Command(harness.Path("deploy/rolling.sh"))
 	cmd.Env = append(os.Environ(),
@@ -89,7 +90,7 @@ func TestRollingRestartOnlyAddsARedisPassword(t *testing.T) {
 		t.Helper()
 		state := filepath.Join(t.TempDir(), "state")
 		writeFile(t, state, "a healthy\n")
-		writeFile(t, state+".acl", "")
+		writeFile(t, state+".acl", "") // it stays empty if Redis gets no rule
 
 		cmd := rollingRestart(state, "NEW=unhealthy", "HEALTH_TIMEOUT=1",
 			"OLD_PASSWORD="+oldPassword, "NEW_PASSWORD="+newPassword)
@@ -102,7 +103,7 @@ func TestRollingRestartOnlyAddsARedisPassword(t *testing.T) {
 		}
 	}
 	f("old", "new", ">new")
-	f("old", "", "") // Redis stays closed
+	f("old", "", "") // no rule that removes the password, so Redis stays closed
 	f("", "new", "") // a first password would lock the old gateways out
 }
 
@@ -138,6 +139,7 @@ func TestCheckoutOnWindowsHasUnixLineEndings(t *testing.T) {
 		t.Fatalf("cannot check out the files: %v\n%s", err, out)
 	}
 
+	// These files are a sample. .gitattributes must override core.autocrlf for them.
 	for _, name := range []string{"deploy/nginx/start.sh", "deploy/rolling.sh", "deploy/Dockerfile", "Makefile"} {
 		if text := testutil.Must(os.ReadFile(filepath.Join(dir, name))); slices.Contains(text, '\r') {
 			t.Errorf("%s has carriage returns", name)

@@ -111,8 +111,8 @@ func TestInstallWithGo(t *testing.T) {
 		"GOFLAGS="+flags,
 		"CGO_ENABLED=0",
 		"GOPROXY="+proxies,
-		"GOSUMDB=off",
-		"GONOPROXY=none",
+		"GOSUMDB=off",    // the public database has no checksum of this tree
+		"GONOPROXY=none", // no setting of the machine may bypass the proxies
 	)
 
 	checkInstalled(t, filepath.Join(dir, "gateway"), version, harness.Path("config.yaml"))

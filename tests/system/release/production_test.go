@@ -55,7 +55,7 @@ func TestProductionScriptCreatesSecretsAndPrintsNone(t *testing.T) {
 		"GATEWAY_ENV":           "production",
 		"MIN_NODES":             "3", // the script's default
 		"PROMETHEUS_TOKEN_HASH": wantHash,
-		"COMPOSE_PROJECT_NAME":  "shop", // from the name of the directory
+		"COMPOSE_PROJECT_NAME":  "shop", // the directory of the clone, Shop, in lower case
 	})
 	if !strings.Contains(output, "secrets/admin_token") {
 		t.Errorf("the output does not say where the admin token is:\n%s", output)
@@ -74,6 +74,7 @@ func TestProductionScriptSetsPermissions(t *testing.T) {
 
 	repo.mustRun("deploy/production.sh")
 
+	// .env is private because it has passwords, and only Compose reads it. Containers mount the rest.
 	for name, want := range map[string]fs.FileMode{
 		".env":                   0o600,
 		"config.production.yaml": 0o644,
@@ -121,6 +122,7 @@ func TestProductionScriptOpensThePortsOnlyForHTTPS(t *testing.T) {
 			},
 		},
 		{
+			// Docker's bridge has the address SUBNET_PREFIX.0.1.
 			name:     "a proxy on this machine connects from the bridge",
 			commands: "echo SUBNET_PREFIX=10.213 > .env && deploy/production.sh --proxy localhost",
 			want:     map[string]string{"GATEWAY_BIND": "", "TRUSTED_PROXIES": "10.213.0.1"},
@@ -137,6 +139,7 @@ func TestProductionScriptOpensThePortsOnlyForHTTPS(t *testing.T) {
 			want:     map[string]string{"COMPOSE_FILE": productionFiles, "GATEWAY_PORT": ""},
 		},
 		{
+			// The script removes only port 80, which it sets itself for --https.
 			name: "a proxy that replaces HTTPS keeps a port of the operator",
 			commands: "echo GATEWAY_PORT=18080 > .env && deploy/production.sh --https && " +
 				"deploy/production.sh --proxy 10.0.0.5",
@@ -163,7 +166,7 @@ func TestProductionScriptChangesNothingInASecondRun(t *testing.T) {
 	t.Parallel()
 	repo := newClone(t)
 	repo.mustRun("deploy/production.sh --https")
-	// The operator edits the files. A JWT_SECRET in .env would have stopped a first run.
+	// The operator edits the files. A first run would refuse a JWT_SECRET in .env, but a later one must not.
 	repo.mustRun("echo '# edited' | tee -a config.production.yaml docker-compose.override.yml .env")
 	repo.mustRun("echo JWT_SECRET=for-another-service >> .env")
 	before := repo.files()
@@ -206,6 +209,7 @@ TRUSTED_PROXIES=10.0.0.5
 	if got := repo.read(".env"); !strings.HasPrefix(got, env) {
 		t.Errorf(".env has lost a line:\n%s", got)
 	}
+	// The override file of the operator takes the place of the one that the script would create.
 	repo.checkSettings(map[string]string{
 		"COMPOSE_FILE": strings.Replace(httpsFiles, "docker-compose.override.yml", "compose.override.yaml", 1),
 	})
@@ -214,7 +218,7 @@ TRUSTED_PROXIES=10.0.0.5
 		t.Errorf("config.production.yaml does not begin with the routes:\n%s", got)
 	}
 
-	// The advice follows MIN_NODES, and the volume of Grafana.
+	// The advice follows MIN_NODES. Grafana has a volume, so it would ignore the password that the script has created.
 	for _, want := range []string{"--scale gateway=5", "Grafana has run before"} {
 		if !strings.Contains(output, want) {
 			t.Errorf("the output lacks %q:\n%s", want, output)
@@ -240,9 +244,10 @@ func TestProductionScriptSaysWhatIsLeftToDo(t *testing.T) {
 		given    string // commands that run first
 		command  string
 		want     string // in the output
-		dontWant string
+		dontWant string // advice that does not apply
 	}{
 		{
+			// The configuration that the script writes keeps /metrics private.
 			name:     "without HTTPS",
 			command:  "deploy/production.sh",
 			want:     "There is no HTTPS yet",
@@ -255,6 +260,7 @@ func TestProductionScriptSaysWhatIsLeftToDo(t *testing.T) {
 			dontWant: "There is no HTTPS yet",
 		},
 		{
+			// The command with --scale starts the whole stack. Here only nginx needs to be replaced.
 			name:     "a stack that runs must not replace all gateways at once",
 			given:    "deploy/production.sh",
 			command:  "RUNNING=shop deploy/production.sh --proxy localhost",
@@ -262,6 +268,7 @@ func TestProductionScriptSaysWhatIsLeftToDo(t *testing.T) {
 			dontWant: "--scale",
 		},
 		{
+			// The setting that hides /metrics is only in a comment. Grafana has no volume, so it needs no advice.
 			name:     "a file from a guide has replaced the configuration",
 			given:    "deploy/production.sh && echo '# metrics: admin' > config.production.yaml",
 			command:  "deploy/production.sh",
@@ -343,11 +350,13 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 			want:    "Docker does not say whether Redis has data",
 		},
 		{
+			// The data in Redis is encrypted with the gossip key, so the new key of the script could not read it.
 			name:    "the demo has run",
 			command: "VOLUMES=shop_redis-data deploy/production.sh",
 			want:    "docker volume rm shop_redis-data",
 		},
 		{
+			// This is the demo's gossip key, which everybody knows and production refuses.
 			name:    "the data belongs to the public key",
 			given:   "mkdir secrets && echo development-only-gossip-key > secrets/cluster_key",
 			command: "VOLUMES=shop_redis-data deploy/production.sh",
@@ -365,6 +374,7 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 			want:    "docker volume rm renamed_redis-data",
 		},
 		{
+			// Only a key in secrets/cluster_key counts as the key of the data.
 			name:    "an exported key may be from anywhere",
 			command: "VOLUMES=shop_redis-data CLUSTER_SECRET_KEY=from-a-guide deploy/production.sh",
 			want:    "Redis has data",
@@ -399,6 +409,7 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 			want:    "docker-compose.override.yml is missing",
 		},
 		{
+			// Its containers have public secrets, and must not end up behind an open port.
 			name:    "the demo is running",
 			command: "RUNNING=shop deploy/production.sh --https",
 			want:    "the demo is running",
@@ -416,11 +427,13 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 			want:    "running twice",
 		},
 		{
+			// This docker kills the script that calls it. There is no message to expect.
 			name:    "the script is interrupted",
 			given:   `mkdir bin && printf '#!/bin/sh\nkill $SCRIPT' > bin/docker && chmod +x bin/docker`,
 			command: `export SCRIPT=$$ PATH="$PWD/bin:$PATH"; exec deploy/production.sh`,
 		},
 		{
+			// The script would replace the link with a file.
 			name:    ".env is a link",
 			given:   "touch shared.env && ln -s shared.env .env",
 			command: "deploy/production.sh",
@@ -432,6 +445,7 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 			want:    "this shell has COMPOSE_FILE",
 		},
 		{
+			// The script cannot merge a section server with its own, so it prints the keys to add.
 			name:    "the configuration has a section that the script would add",
 			given:   "echo 'server: {max_in_flight: 100}' >> config.yaml",
 			command: "deploy/production.sh",
@@ -444,6 +458,7 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 			want:    "must include docker-compose.yml, got mine.yml",
 		},
 		{
+			// The secrets fit into a block, but the configuration does not. The old .env must survive.
 			name:    "the disk is full after the secrets",
 			given:   "echo MIN_NODES=5 > .env",
 			command: "trap '' XFSZ; ulimit -f 1; deploy/production.sh", // no file can grow beyond one block

@@ -40,7 +40,7 @@ func TestBinaryHasVersionAndCommit(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// A build without a version calls itself dev.
+	// A build without a version calls itself dev. The commit is shortened to 12 digits.
 	match := regexp.MustCompile(`^gateway (\S+) \(commit [0-9a-f]{12}, go`).FindSubmatch(out)
 	if match == nil || string(match[1]) == "dev" {
 		t.Errorf("got %q, want the version and the commit of the release", out)

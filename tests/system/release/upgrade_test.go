@@ -61,6 +61,7 @@ func TestUpgradeAndBack(t *testing.T) {
 	}
 	defer stopLoad()
 
+	// The upgrade, and then the way back.
 	for _, to := range []struct{ program, version string }{
 		{os.Args[0], newVersion}, // the test binary can run as a gateway, see harness.Main
 		{oldProgram, oldVersion},
@@ -85,10 +86,11 @@ func TestUpgradeAndBack(t *testing.T) {
 		t.Errorf("the quota has counted %d of %d requests", quota.Used, len(results))
 	}
 
+	// Before a downgrade, the old program must tell the operator which newer keys to remove.
 	checkUnknownKeyIsNamed(t, oldProgram)
 }
 
-// checkUnknownKeyIsNamed checks what the guide says about the keys of a later version.
+// checkUnknownKeyIsNamed checks that `gateway check` fails for a key of a later version, and names it and its line.
 func checkUnknownKeyIsNamed(t *testing.T, program string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "config.yaml")
@@ -248,7 +250,7 @@ func (c *upgradeCluster) replace(i int, program, version string) {
 	harness.WaitForRedis(t, n)
 	c.balance(c.nodes)
 	testutil.Eventually(t, "the new node serves the load", func() bool {
-		return strings.Count(n.Log.String(), `"route":"/load"`) >= 10
+		return strings.Count(n.Log.String(), `"route":"/load"`) >= 10 // any small number
 	})
 }
 

@@ -63,10 +63,12 @@ func TestActionsArePinned(t *testing.T) {
 		if !fullHash.MatchString(commit) {
 			t.Errorf("got %s, want a full commit hash", step.Uses)
 		}
+		// A hash alone does not tell a reader which version it is.
 		if !strings.Contains(step.source, step.Uses+" # v") {
 			t.Errorf("got %s, want its version in a comment", step.Uses)
 		}
 
+		// An update must reach every use of an action.
 		if other, ok := used[name]; ok && other != commit {
 			t.Errorf("%s is used with the commits %s and %s", name, other, commit)
 		}

@@ -74,6 +74,7 @@ func TestStatusTellsWhatClientsGet(t *testing.T) {
 	t.Parallel()
 
 	const givingUp = "give up waiting, and hardly any is served: no answer in time from BACKEND; set timeout_ms"
+	// Six requests a second are two for each node, and far more than ten a minute.
 	tests := []struct {
 		name    string
 		fault   http.HandlerFunc
@@ -93,6 +94,7 @@ func TestStatusTellsWhatClientsGet(t *testing.T) {
 			want:    givingUp,
 		},
 		{
+			// The client already has a 200, but the gateway counts the request as a 502.
 			name:    "the body is cut off",
 			fault:   cutOff,
 			clients: crowd{path: "/a", rate: 6},
@@ -110,7 +112,7 @@ routes:
       - url: ${UPSTREAM}
 `})
 			c.send(test.clients)
-			c.staysOK(5 * time.Second)
+			c.staysOK(5 * time.Second) // any short time: the traffic alone is no problem
 
 			upstream.Handle(test.fault)
 			c.waitFor("degraded", strings.Replace(test.want, "BACKEND", upstream.Addr, 1))
@@ -139,6 +141,7 @@ routes:
 	})
 	c.waitFor("degraded", "a JWT issuer has no keys on 3 nodes", "returned status 500")
 
+	// The provider recovers. Any valid key will do.
 	keys := testkeys.JWKS(t, testkeys.JWK(t, testkeys.Private().P256.Public(), "kid", "a"))
 	provider.Handle(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(keys) })
 	c.waitFor("ok: 3 nodes")
@@ -165,7 +168,7 @@ routes:
 	}
 	isAboveOneSecond := func() bool {
 		c.nodes[0].AdminRequest("GET", "/cluster", "").JSON(t, &view)
-		return view.Routes[0].MeanMS > 1000 // two of three clients wait almost 2 s, and the third is rejected at once
+		return view.Routes[0].MeanMS > 1000 // about 1,300: two of three wait almost 2 s, and one is rejected at once
 	}
 	if !harness.Poll(patience, pollInterval, isAboveOneSecond) {
 		t.Errorf("the mean is %g ms, although two of three clients wait for almost 2 s", view.Routes[0].MeanMS)
@@ -221,7 +224,7 @@ routes:
       - {url: "` + startDelayedUpstream(t, 800) + `", weight: 1}
 `})
 
-	c.send(crowd{path: "/a", rate: 20})
+	c.send(crowd{path: "/a", rate: 20}) // arbitrary: each node has steady traffic to each upstream
 
 	c.staysOK(75 * time.Second) // more than twice slowAfter, the 30 s after which a slow backend is reported
 }
@@ -240,7 +243,7 @@ routes:
       - url: ` + startDelayedUpstream(t, 800) + `
 `})
 
-	c.send(crowd{path: "/a", rate: 20})
+	c.send(crowd{path: "/a", rate: 20}) // arbitrary: each node has steady traffic to each upstream
 
 	c.waitFor("degraded", "and the others") // as in "takes 800 ms, and the others 100 ms"
 }
@@ -283,7 +286,8 @@ func TestHealthyTrafficRaisesNoAlarm(t *testing.T) {
 	t.Parallel()
 	upstreams := []*harness.Upstream{harness.StartUpstream(t), harness.StartUpstream(t), harness.StartUpstream(t)}
 
-	// Each crowd has a route of its own. The query tells the upstreams how to respond; see package echoserver.
+	// Each crowd has a route of its own. The query tells the upstreams how to respond; see package echoserver. The
+	// rates are arbitrary. Nobody leaves in the first three crowds.
 	crowds := []crowd{
 		{path: "/ordinary?delay_ms=10", rate: 30},
 		{path: "/download?size=1000000", rate: 1},
@@ -301,6 +305,7 @@ func TestHealthyTrafficRaisesNoAlarm(t *testing.T) {
 		// All leave, which is expected on a route without a timeout.
 		{path: "/unanswered?delay_ms=60000", rate: 2, patience: 5 * time.Second},
 	}
+	// The retries let a request go on to another upstream during the restarts.
 	routes := "routes:"
 	for _, clients := range crowds {
 		path, _, _ := strings.Cut(clients.path, "?")
@@ -323,6 +328,8 @@ func TestHealthyTrafficRaisesNoAlarm(t *testing.T) {
 	}
 	c.staysOK(max(*duration/2, time.Minute)) // at least twice the 30 s that an alarm takes
 
+	// Each is down for 3 s, and has 7 s before the next one stops; both are arbitrary. The status may be degraded
+	// meanwhile, but must then become ok and stay so.
 	for _, upstream := range upstreams {
 		upstream.Stop()
 		time.Sleep(3 * time.Second)

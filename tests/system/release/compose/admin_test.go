@@ -67,7 +67,8 @@ func (c *adminClient) getCluster() (cluster harness.Cluster) {
 	return cluster
 }
 
-// checkOnlyOwnOriginMayWrite overrides a circuit breaker with the session, from the cluster page and from elsewhere.
+// checkOnlyOwnOriginMayWrite overrides a circuit breaker with the session. That must succeed with the Origin of the
+// cluster page, and get a 403 with another one or none. A request for another host name must get a 421.
 func (c *adminClient) checkOnlyOwnOriginMayWrite() {
 	c.t.Helper()
 
@@ -88,7 +89,7 @@ func (c *adminClient) checkOnlyOwnOriginMayWrite() {
 	c.expect(http.StatusMisdirectedRequest, "GET", "/cluster", "", "Host", "other.example") // DNS rebinding
 }
 
-// checkEventsAreNotBuffered receives three events of a stream that does not end.
+// checkEventsAreNotBuffered receives three events, an arbitrary number, of a stream that does not end.
 func (c *adminClient) checkEventsAreNotBuffered() {
 	c.t.Helper()
 

@@ -21,7 +21,8 @@ var (
 	resultsFile = flag.String("results", "", "`file` in which BenchmarkStack replaces the table")
 )
 
-// leastGain is the smallest allowed ratio of GET requests per second with the pool to those without it.
+// leastGain is the smallest allowed ratio of GET requests per second with the pool to those without it. About 1.9 has
+// been measured, and the rest is slack for noise.
 const leastGain = 1.7
 
 // BenchmarkStack compares the included nginx file with one that has no connection pool. It fails if the pool gains less
@@ -73,6 +74,7 @@ func BenchmarkStack(b *testing.B) {
 			fmt.Sprintf("%.0f ms", results.SpreadOf(without, p99).Median),
 			fmt.Sprintf("%.0f ms", results.SpreadOf(with, p99).Median))
 
+		// nginx uses the pool only for GET and HEAD, and one short round is too noisy for a bound.
 		if workload.name == "GET" && gain < leastGain && !testing.Short() {
 			b.Errorf("the pool gives %.2f times the requests, want at least %.1f", gain, leastGain)
 		}

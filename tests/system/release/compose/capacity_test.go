@@ -17,9 +17,10 @@ func (s *stack) testNginxCapacity(t *testing.T) {
 		return string(testutil.Must(os.ReadFile(filepath.Join(s.dir, "deploy/nginx", name))))
 	}
 	requestsPerGateway := findNumber(t, s.compose("logs", "gateway"), `"max_in_flight":(\d+)`)
-	requests := 3 * requestsPerGateway
+	requests := 3 * requestsPerGateway // the stack has three gateways
 
-	// Each request has two connections, and nginx closes new ones when only a sixteenth is free.
+	// Each request has two connections, from the client and to a gateway, and each is an open file. nginx closes new
+	// ones when only a sixteenth is free.
 	connections := 2 * requests * 16 / 15
 
 	for _, limit := range []struct {

@@ -32,6 +32,7 @@ func (s *stack) testCommands(t *testing.T) {
 	const page = "docs/operate/compose.md"
 
 	t.Run("create a token", func(t *testing.T) {
+		// The command of the guide creates a token for alice. The upstream echoes the headers that it receives.
 		command := documented(t, page, "docker compose exec -T gateway /gateway token")
 		token := strings.TrimSpace(s.run(command))
 

@@ -91,7 +91,7 @@ func (s *stack) testRateLimit(t *testing.T) {
 	if admitted != burst || denied != burst {
 		t.Errorf("%d requests were admitted and %d denied, want %d each: %+v", admitted, denied, burst, results)
 	}
-	if scripts < burst { // the limit is strict, so Redis decides on each request
+	if scripts < burst { // the limit is strict, so Redis decides on each admitted request
 		t.Errorf("Redis ran %d scripts for %d admitted requests, want one for each", scripts, burst)
 	}
 
@@ -212,6 +212,7 @@ func (s *stack) testReload(t *testing.T) {
 		members := s.cluster(t).Members
 		return len(members) == 3 && !slices.ContainsFunc(members, isBehind)
 	})
+	// The request needs no token, because a 401 gets the headers of its route too.
 	if got := harness.Request(t, "GET", s.URL+"/api/users/x", "").Header.Get("X-Edition"); got != "2" {
 		t.Errorf("the response has X-Edition %q, want 2 as in the new configuration", got)
 	}

@@ -20,6 +20,7 @@ func (s *stack) testDashboard(t *testing.T) {
 	during(t, load, func() {
 		s.waitForData(t, "decisions of Redis", `rate(gateway_limiter_decisions_total{source="redis"}[10s]) > 0`)
 
+		// The metrics follow the conventions of Prometheus.
 		const lint = "wget -qO- http://gateway:8080/metrics | promtool check metrics && echo passed"
 		if out := s.exec("prometheus", lint); out != "passed" {
 			t.Errorf("promtool check metrics: %s", out)
@@ -28,7 +29,7 @@ func (s *stack) testDashboard(t *testing.T) {
 		docker(t, "kill", s.containers("redis")[0])
 
 		panels, _ := harness.Dashboard(t, harness.Path("deploy/grafana/dashboards/gateway.json"))
-		if len(panels) < 30 { // the loop below must not be empty
+		if len(panels) < 30 { // a rough number: the loop below must not be empty
 			t.Fatalf("the dashboard has %d panels, want at least 30", len(panels))
 		}
 		variables := strings.NewReplacer( // which Grafana would fill in
@@ -49,7 +50,7 @@ func (s *stack) testDashboard(t *testing.T) {
 			"decisions without Redis":   `rate(gateway_limiter_decisions_total{source="local"}[10s]) > 0`,
 			"an open circuit breaker":   `gateway_breaker_state >= 2`, // 2 is half open, and 3 open
 			"retries":                   `rate(gateway_upstream_retries_total[30s]) > 0`,
-			"traces that were dropped":  `rate(gateway_trace_spans_dropped_total[30s]) > 0`,
+			"traces that were dropped":  `rate(gateway_trace_spans_dropped_total[30s]) > 0`, // Jaeger is not started
 			"an alert":                  `ALERTS{alertname="GatewayRedisLost"}`,
 			"a recorded rate of routes": `route:http_requests:rate1m > 0`,
 		} {
@@ -57,9 +58,11 @@ func (s *stack) testDashboard(t *testing.T) {
 		}
 	})
 
+	// Exemplars link the latency to traces.
 	if !s.hasExemplars(t, "http_request_duration_seconds_bucket") {
 		t.Error("Prometheus has no exemplar of the latency")
 	}
+	// 15 is a rough number, which only shows that Prometheus has loaded rules.yml.
 	if failed, total := s.failedRules(t); len(failed) > 0 || total < 15 {
 		t.Errorf("%d rules, want at least 15; these fail: %q", total, failed)
 	}

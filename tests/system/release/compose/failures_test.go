@@ -67,6 +67,7 @@ func (s *stack) testNewAddress(t *testing.T) {
 	moved := gateways[0]
 	address := s.subnet + "100.1" // in the default network, far from those that Docker has assigned
 
+	// The aliases are those of docker-compose.yml, by which the other gateways and nginx find it.
 	docker(t, "network", "disconnect", s.project+"_balancer", moved)
 	docker(t, "network", "disconnect", s.project+"_default", moved)
 	docker(t, "network", "connect", "--alias", "gateway-pro-nodes", "--ip", address, s.project+"_default", moved)

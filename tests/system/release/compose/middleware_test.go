@@ -42,6 +42,7 @@ func TestDockerfileOfMiddlewareGuide(t *testing.T) {
 	if err == nil {
 		t.Errorf("the image starts with the shipped secret:\n%s", out)
 	}
+	// The error shows that the image reads the file that was copied into it, and runs in production mode.
 	for _, want := range []string{"/config.yaml", "jwt.secret: must be strong when GATEWAY_ENV=production"} {
 		if !strings.Contains(string(out), want) {
 			t.Errorf("the container ends with %v and prints\n%s\nwant %q", err, out, want)

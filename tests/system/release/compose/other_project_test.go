@@ -48,6 +48,7 @@ func testBesideAnotherProject(t *testing.T) {
 		return strings.Contains(stack.compose("logs", "gateway"), "/v1/traces")
 	})
 
+	// The rate limit has reached the stack's own Redis, and nothing has reached the other project.
 	if keys := stack.exec("redis", "redis-cli dbsize"); keys == "0" {
 		t.Error("the stack's Redis is empty")
 	}

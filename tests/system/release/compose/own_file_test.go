@@ -50,6 +50,7 @@ func testOwnFile(t *testing.T) {
 		t.Errorf("the upstream sees the client %v, want an address other than nginx's", client)
 	}
 
+	// The log says which settings come from variables, without showing a secret.
 	log := docker(t, "logs", stack.containers("gateway")[0])
 	if !strings.Contains(log, `"redis.addrs":"REDIS_ADDR"`) {
 		t.Errorf("the log does not say that redis.addrs comes from REDIS_ADDR:\n%s", log)
@@ -71,7 +72,7 @@ func (s *stack) checkLimitOfTen(t *testing.T) {
 		return len(s.query(t, `http_requests_total{route="/limited",status="4xx"} > 0`)) == 3
 	})
 
-	// Redis may have counted a request whose call timed out.
+	// Never more than ten. Fewer only with 503s: Redis may have counted a request whose call timed out.
 	admitted := statuses[http.StatusOK]
 	if admitted > 10 || admitted+statuses[http.StatusServiceUnavailable] < 10 {
 		t.Errorf("got the statuses %v, want 200 ten times", statuses)

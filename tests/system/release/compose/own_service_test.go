@@ -35,6 +35,7 @@ func (s *stack) testOwnService(t *testing.T) {
 	s.replace("docker-compose.override.yml", "context: .", "context: "+buildContext())
 	s.run("set -e\n" + start)
 
+	// The guide's route leads to the echo service, which answers with the path of the guide's request.
 	s.replace("config.yaml", "\nroutes:\n", "\nroutes:\n"+documentedFile(t, page, "config.yaml"))
 	testutil.Eventually(t, "the service in the container responds", func() bool {
 		return strings.Contains(s.run(request), `"path":"/cart"`)
@@ -43,6 +44,7 @@ func (s *stack) testOwnService(t *testing.T) {
 	s.replace("config.yaml", "${SHOP_URL}", "${HOST_SHOP_URL}")
 	testutil.Eventually(t, "the service on the host responds", func() bool { return s.run(request) == "from the host" })
 
+	// nginx still reaches the admin ports, in spite of ADMIN_PORT.
 	testutil.Eventually(t, "the admin port shows three nodes", func() bool { return len(s.cluster(t).Members) == 3 })
 }
 

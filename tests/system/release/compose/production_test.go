@@ -115,6 +115,7 @@ func TestProductionKeepsTheDataOfTheDemo(t *testing.T) {
 		operator.rotateGossipKey(rotation)
 	})
 
+	// The data is safe now, but the running containers still have the other public secrets.
 	refusal = operator.shell("! deploy/production.sh --https 2>&1")
 	if !strings.Contains(refusal, "the demo is running") {
 		t.Fatalf("want a refusal to open the ports of the demo, got:\n%s", refusal)
@@ -138,11 +139,13 @@ func TestProductionKeepsTheDataOfTheDemo(t *testing.T) {
 	})
 	operator.checkServing("the API key of the demo")
 
+	// First HTTPS ends at a proxy in front, and then at nginx.
 	operator.checkProxyInFront()
 
 	// This step replaces nginx. It may fail requests, but what is served must be billed.
 	operator.keepingGateways(func() { operator.withTraffic(operator.switchToHTTPS) })
 	operator.useHTTPS()
+	// After these changes of .env, `up` still replaces no gateway.
 	operator.withoutLoss("repeated up", func() {
 		operator.keepingGateways(func() { operator.scale(3) })
 	})
@@ -210,6 +213,7 @@ func (o *operator) checkProduction() {
 			o.t.Errorf("docker inspect shows secrets/%s", name)
 		}
 	}
+	// Grafana's password is not for the gateways, so theirs is empty.
 	for _, variable := range []string{`"GATEWAY_ENV=production"`, `"MIN_NODES=3"`, `"GRAFANA_PASSWORD="`} {
 		if !strings.Contains(settings, variable) {
 			o.t.Errorf("the gateways do not have %s", variable)
@@ -220,7 +224,7 @@ func (o *operator) checkProduction() {
 		o.t.Errorf("the example upstreams are running: %v", examples)
 	}
 
-	o.checkRedisPassword("")
+	o.checkRedisPassword("") // the demo has no password
 
 	for _, path := range []string{"/metrics", "/docs", "/openapi.json"} {
 		resp := o.request(path)
@@ -327,6 +331,7 @@ func (o *operator) rotateGossipKey(steps []step) {
 }
 
 // replaceTokens replaces the JWT secret and both admin tokens. Only the customer's requests must pass meanwhile.
+// Afterwards the leaked ones must get a 401, and the new admin tokens must work.
 func (o *operator) replaceTokens() {
 	leakedJWT := o.jwt
 	leakedTokens := []string{o.secret("admin_token"), o.secret("prometheus_token")}
@@ -434,7 +439,8 @@ func (o *operator) addCORS() {
 	})
 }
 
-// checkProxyInFront follows the guide for a proxy on the Docker host, which this test plays.
+// checkProxyInFront follows the guide for a proxy on the Docker host, which this test plays. The client and the scheme
+// that the proxy reports must be ignored before that, and reach the upstream afterwards. No gateway may be replaced.
 func (o *operator) checkProxyInFront() {
 	o.t.Helper()
 
@@ -489,7 +495,8 @@ func (o *operator) useHTTPS() {
 	o.URL = "https://" + o.address(o.containers("nginx")[0])
 }
 
-// checkChallenge does what certbot does, before there is a certificate.
+// checkChallenge does what certbot does, before there is a certificate. nginx must serve the challenge over HTTP, and
+// redirect a path that leaves its directory to HTTPS, like any other.
 func (o *operator) checkChallenge() {
 	o.t.Helper()
 	o.shell("umask 022; mkdir -p deploy/nginx/.well-known/acme-challenge; " +
@@ -513,7 +520,8 @@ func (o *operator) newCertificate() (name string) {
 	return name
 }
 
-// checkHTTPS checks the redirects, the protocols and the ciphers.
+// checkHTTPS checks that both plain ports redirect to HTTPS, that the upstream learns the scheme, that gRPC works, and
+// that nginx accepts GCM but not CBC.
 func (o *operator) checkHTTPS() {
 	t := o.t
 	nginx := o.address(o.containers("nginx")[0])
@@ -592,7 +600,7 @@ func (o *operator) backUp() {
 	}
 }
 
-// checkBill compares the export with the responses that the customer has received.
+// checkBill waits until the exported usage of the customer equals the number of its requests that got a 200.
 func (o *operator) checkBill() {
 	o.t.Helper()
 	var export string
@@ -604,7 +612,8 @@ func (o *operator) checkBill() {
 	})
 }
 
-// repairAfterPowerCut starts the stack with zeros at the end of Redis's log, and follows docs/operate/compose.md.
+// repairAfterPowerCut starts the stack with zeros at the end of Redis's log, and follows docs/operate/compose.md. Then
+// all nodes must use Redis again.
 func (o *operator) repairAfterPowerCut() {
 	o.shell(`docker compose stop gateway redis
 		docker compose run --rm -T --entrypoint sh redis -c \

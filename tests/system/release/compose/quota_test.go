@@ -19,8 +19,10 @@ func TestComposeKeepsQuotas(t *testing.T) {
 
 	startRedisAndNode := func() *harness.Node {
 		stack.compose("up", "-d", "redis")
+		// Wait for Redis, for up to two minutes on a busy machine.
 		stack.exec("redis", "for i in $(seq 1200); do redis-cli ping | grep -q PONG && exit; sleep 0.1; done; exit 1")
 
+		// With on_redis_down: closed, only Redis can decide on the quota.
 		node := harness.Start(t, harness.Config{
 			Redis: strings.TrimPrefix(stack.published("redis", "6379"), "http://"),
 			Sections: `

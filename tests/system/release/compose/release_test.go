@@ -30,6 +30,7 @@ func TestRelease(t *testing.T) {
 
 	t.Run("the notes have a section of the changelog", func(t *testing.T) {
 		notes, err := os.ReadFile(filepath.Join(dist, "NOTES.md"))
+		// A version in the changelog has headings such as "### Added".
 		if err != nil || !strings.Contains(string(notes), "\n### ") {
 			t.Errorf("got the notes %.100q, %v, want the newest part of CHANGELOG.md", notes, err)
 		}
@@ -45,7 +46,7 @@ func TestRelease(t *testing.T) {
 		if err := json.Unmarshal(text, &materials); err != nil {
 			t.Fatal(err)
 		}
-		if got := len(materials.Components); got < 20 {
+		if got := len(materials.Components); got < 20 { // a rough number: the list must not be nearly empty
 			t.Errorf("the bill of materials has %d components, want all dependencies, at least 20", got)
 		}
 	})

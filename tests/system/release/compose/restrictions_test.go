@@ -102,6 +102,7 @@ func TestAllServicesAreRestricted(t *testing.T) {
 	requireDocker(t)
 
 	services := renderedServices(t)
+	// A sample, to show that the loop below sees the services, also k6 with its profile.
 	for _, name := range []string{"gateway", "nginx", "config", "jaeger", "grafana", "k6"} {
 		if _, ok := services[name]; !ok {
 			t.Errorf("docker-compose.yml has no service %s", name)
@@ -119,7 +120,7 @@ func TestAllServicesAreRestricted(t *testing.T) {
 			t.Errorf("%s: drops the capabilities %q, want ALL", name, service.CapDrop)
 		}
 
-		// The limits of a program that no test runs would be a guess.
+		// Grafana and k6 must have no resource limits: no test runs them, so any number would be a guess.
 		wantsLimits := name != "grafana" && name != "k6"
 		limits := map[string]any{"mem_limit": service.Memory, "cpus": service.CPUs, "pids_limit": service.PIDs}
 		for key, limit := range limits {

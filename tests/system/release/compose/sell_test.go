@@ -62,7 +62,7 @@ func testSellAnAPI(t *testing.T) {
 			seller.get("/api/orders", key).CheckProblem(t, http.StatusForbidden, "blocked")
 		}
 	}
-	seller.waitForUsage(`"used":1,"limit":null,`, other)
+	seller.waitForUsage(`"used":1,"limit":null,`, other) // the other customer is not blocked
 	seller.shell(deleteBlocks)
 	seller.waitForUsage(`"used":1,"limit":100000,`, acme...)
 
@@ -73,10 +73,13 @@ func testSellAnAPI(t *testing.T) {
 	seller.shell(approachQuota)
 	seller.waitForOutput(listNearQuota, `^acme 4 of 5$`)
 
+	// The columns are the caller, its usage, the name of the limit, the plan and the quota.
 	export := seller.blocks("Export the usage", 2)
 	exportThisMonth, exportPreviousMonth := export[0], export[1]
 	seller.waitForOutput(exportThisMonth, `\nacme,4,calls,pro,5\nacme-labs,1,calls,enterprise,unlimited$`)
 	seller.shell("! {\n" + exportPreviousMonth + "}") // it must fail: this Redis has not counted that month
+
+	// The export that the guide has rejected is valid, but empty.
 	seller.shell(`jq -e '.limit == "calls" and .callers == []' new.json`)
 
 	// A backup has the keys, the usage and the lowered quota.

@@ -24,12 +24,12 @@ const (
 // count toward the memory limits, so all requests of one address must fit beside the programs.
 func (s *stack) testSocketBuffers(t *testing.T) {
 	const (
-		downloads          = 12
+		downloads          = 12    // arbitrary: a sample for the bytes per download
 		requestsPerAddress = 1024  // limit_conn in default.conf
 		requestsInNginx    = 12288 // also there
 	)
 	programBytes := map[string]int{
-		"nginx":   3 * gib, // with all its connections
+		"nginx":   3 * gib, // with all its connections; see mem_limit in docker-compose.yml
 		"gateway": int(sum(s.query(t, `max(go_gc_gomemlimit_bytes{job="gateway"})`))),
 	}
 
@@ -44,7 +44,7 @@ func (s *stack) testSocketBuffers(t *testing.T) {
 		perDownload := waitForFullBuffers(t, s.containers(service), downloads) / downloads
 		t.Logf("%s: %d MiB for the program, and %d KiB for each download", service, program/mib, perDownload/kib)
 
-		// A request can stall in both directions.
+		// A request can stall in both directions. A program of 0 bytes means that the query has found nothing.
 		needed := program + requestsPerAddress*2*perDownload
 		if limit := s.memoryLimit(service); program == 0 || needed > limit {
 			t.Errorf("%s: one address can fill %d MiB, want at most the limit, %d MiB", service, needed/mib, limit/mib)
@@ -58,6 +58,7 @@ func (s *stack) testSocketBuffers(t *testing.T) {
 	}
 
 	// A client that stops acknowledging keeps a whole send buffer, but that grows only with a long round trip.
+	// The third value of tcp_wmem is its largest size.
 	sendBuffer := testutil.Must(strconv.Atoi(s.exec("nginx", "cut -f 3 /proc/sys/net/ipv4/tcp_wmem")))
 	if limit := s.memoryLimit("nginx"); programBytes["nginx"]+requestsPerAddress*sendBuffer > limit {
 		t.Errorf("nginx: send buffers of %d KiB do not fit into the limit, %d MiB", sendBuffer/kib, limit/mib)

@@ -51,6 +51,7 @@ func testTraces(t *testing.T) {
 		"api-gateway GET", "api-gateway GET", "api-gateway GET", // a client span for each attempt
 		"api-gateway GET /api/users/*", // the server span
 		"users-service GET", "users-service GET", "users-service GET")
+	// A refused request has only the server span.
 	waitForSpans(`{"gateway.request_id": "refused", "gateway.error_code": "token-missing"}`,
 		"api-gateway GET /api/users/*")
 }

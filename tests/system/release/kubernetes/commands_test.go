@@ -22,6 +22,8 @@ func TestDocumentedCommandsMatchManifests(t *testing.T) {
 	_, container := chart.pod(t)
 	admin := port(chart.config(t).Admin.Port)
 	local := filepath.Base(container.Image) // without the registry
+	// Each command must have one of these forms. The image and the port come from the chart, and gateway is the name of
+	// its release, namespace, Deployment and Secret.
 	allowed := regexp.MustCompile(`^(` + strings.Join([]string{
 		`docker build .* --target gateway -t ` + local + ` .*`,
 		`docker build .* --target echo .*`,
@@ -73,6 +75,7 @@ func runDocumentedCommands(t *testing.T, token string) string {
 		t.Fatal(err)
 	}
 	log := filepath.Join(t.TempDir(), "log")
+	// The guide runs port-forward in the background, so wait until that is in the log too.
 	cmd := exec.CommandContext(t.Context(), "sh", "-e", "-c", script+"wait")
 	cmd.Dir = harness.Path(".")
 	cmd.Env = append(os.Environ(),

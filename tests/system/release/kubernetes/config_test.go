@@ -136,6 +136,7 @@ podMonitor: {enabled: true}
 config:
   cluster: {join: []}
 `
+	// The gateway runs on this machine, so it listens on free ports of the loopback address instead.
 	listenerKeys := regexp.MustCompile(`(?m)^  (host|port|bind): .*`)
 	toFreeLocalPorts := strings.NewReplacer("0.0.0.0", "127.0.0.1", "8080", "0", "9901", "0", "7946", "0")
 
@@ -146,7 +147,7 @@ config:
 			chart := render(t, values, monitoredNodeWithoutPeers)
 			_, container := chart.pod(t)
 			variables := chart.secret()
-			variables["POD_IP"] = "127.0.0.1"
+			variables["POD_IP"] = "127.0.0.1" // the address that it advertises for gossip
 			config := listenerKeys.ReplaceAllStringFunc(chart.configText(t), toFreeLocalPorts.Replace)
 
 			dataAddr, adminAddr := start(t, gatewayCommand(t, chart, variables, "-config", writeConfig(t, config)))
@@ -176,6 +177,7 @@ config:
 			expectStatus(data+"/metrics", noToken, 404)
 			expectStatus(data+"/docs", noToken, 404)
 
+			// The chart's Secret has a token for the PodMonitor, and one for operators.
 			admin := "http://" + adminAddr
 			expectStatus(admin+"/metrics", noToken, 401)
 			expectStatus(admin+"/metrics", variables["METRICS_TOKEN"], 200)

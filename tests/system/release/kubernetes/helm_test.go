@@ -106,7 +106,8 @@ image: {repository: registry.example/gateway, tag: "2.0.0"}
 	expectYAML(t, "redis.min_nodes", chart.config(t).Redis.MinNodes, "5")
 }
 
-// With an autoscaler, the Deployment must have no number of its own, and redis.min_nodes follows minReplicas.
+// With an autoscaler, the Deployment must have no number of its own, which each upgrade would restore. redis.min_nodes
+// follows minReplicas.
 func TestAutoscalerReplacesReplicas(t *testing.T) {
 	t.Parallel()
 
@@ -145,12 +146,14 @@ config:
 	secrets["REDIS_PASSWORD"] = secrets["ADMIN_TOKEN"] // any strong password, to go with the username
 	chart.checkConfig(t, secrets)
 
+	// The section redis has both the user's keys and those of the chart.
 	config := chart.configText(t)
 	if !strings.Contains(config, "username: gateway") || !strings.Contains(config, "${REDIS_ADDR:-}") {
 		t.Errorf("got the configuration\n%s\nwant the user's username and the chart's address of Redis", config)
 	}
 
 	template, _ := chart.pod(t)
+	// The chart adds 5 s for preStop, and 5 s to spare.
 	if got := *template.Spec.TerminationGracePeriodSeconds; got != 100 {
 		t.Errorf("got terminationGracePeriodSeconds %d, want 100: the drain timeout of 90 s, and 10 s more", got)
 	}
@@ -158,6 +161,7 @@ config:
 		t.Errorf("got the volumes %+v, want the configuration and redis-ca", got)
 	}
 
+	// Local preserves the addresses of clients.
 	service := chart.services["gateway"]
 	expectYAML(t, "the default traffic policy of a load balancer", service.Spec.ExternalTrafficPolicy, "Local")
 	expectYAML(t, "the annotation of the Service", service.Annotations["a"], "b")

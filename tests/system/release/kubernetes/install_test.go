@@ -35,7 +35,7 @@ func documentedChartURL(t *testing.T) string {
 func TestChartOfRelease(t *testing.T) {
 	t.Parallel()
 
-	const version = "7.8.9"
+	const version = "7.8.9" // arbitrary, but not the one in Chart.yaml
 	archive := filepath.Join(t.TempDir(), filepath.Base(documentedChartURL(t)))
 	cmd := exec.CommandContext(t.Context(), "deploy/release-chart.sh", version, archive)
 	cmd.Dir = harness.Path(".")
@@ -48,6 +48,7 @@ func TestChartOfRelease(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// The image that the installation guide names, in this version.
 	want := regexp.MustCompile(`ghcr\.io/\S+:`).FindString(read(t, "deploy/RELEASING.md")) + version
 	if _, container := chart.pod(t); container.Image != want {
 		t.Errorf("got the image %s, want %s", container.Image, want)

@@ -120,8 +120,10 @@ env: [{name: API_URL, value: 'http://a'}]
 func TestCheckIsAHookThatGetsNoRequests(t *testing.T) {
 	t.Parallel()
 
+	// With the optional Service for the admin port, so that the loop below sees it too.
 	chart := renderUpgrade(t, "adminService: {enabled: true}")
 
+	// Helm creates hooks before the other objects, so the Job needs its own ConfigMap and Secret.
 	const hook = "helm.sh/hook"
 	job := chart.jobs["gateway-check"]
 	expectYAML(t, "the hook of the Job", job.Annotations[hook], "pre-upgrade")
@@ -140,7 +142,8 @@ func TestCheckIsAHookThatGetsNoRequests(t *testing.T) {
 	}
 }
 
-// API keys are stored on the volume of Redis. With this annotation, `helm uninstall` does not delete an object.
+// API keys are stored on the volume of Redis, encrypted with the gossip key in the Secret. With this annotation, `helm
+// uninstall` does not delete an object.
 func TestUninstallKeepsKeysAndTheirSecret(t *testing.T) {
 	t.Parallel()
 

@@ -106,6 +106,7 @@ func TestServicesTargetExistingPorts(t *testing.T) {
 		}
 	}
 
+	// The Service for clients must not expose the admin port or gossip.
 	if got := chart.services["gateway"].Spec.Ports; len(got) != 1 || got[0].TargetPort.StrVal != "http" {
 		t.Errorf("Service gateway offers %+v, want only the port http", got)
 	}
@@ -122,7 +123,7 @@ func TestGossipServiceIsHeadlessAndListsPodsThatAreNotReady(t *testing.T) {
 
 	expectYAML(t, "clusterIP", service.Spec.ClusterIP, "None")
 	expectYAML(t, "publishNotReadyAddresses", service.Spec.PublishNotReadyAddresses, "true")
-	if got := service.Spec.Ports; len(got) != 1 {
+	if got := service.Spec.Ports; len(got) != 1 { // only gossip
 		t.Errorf("got the ports %+v, want one", got)
 	}
 }
@@ -135,6 +136,7 @@ func TestNetworkPolicies(t *testing.T) {
 	const releaseLabel = "app.kubernetes.io/instance=gateway," // Helm adds it
 	var got []string
 	for _, policy := range chart.policies {
+		// The chart does not restrict outgoing connections.
 		expectYAML(t, "policyTypes of "+policy.Name, policy.Spec.PolicyTypes, `[Ingress]`)
 
 		for _, rule := range policy.Spec.Ingress {

@@ -124,7 +124,7 @@ spec:
 		t.Errorf("a valid Service is rejected: %v", err)
 	}
 
-	for _, typo := range []string{"selectors", "Selector"} {
+	for _, typo := range []string{"selectors", "Selector"} { // the API server is case-sensitive
 		t.Run(typo, func(t *testing.T) {
 			misspelled := strings.Replace(service, "selector", typo, 1)
 			if err := chart.add("v1 Service", "a", []byte(misspelled)); err == nil {

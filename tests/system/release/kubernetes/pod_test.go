@@ -28,13 +28,15 @@ func TestPodHasMinimalRights(t *testing.T) {
 	expectYAML(t, "allowPrivilegeEscalation", container.SecurityContext.AllowPrivilegeEscalation, "false")
 	expectYAML(t, "capabilities", container.SecurityContext.Capabilities, "{drop: [ALL]}")
 
+	// The pod gets no token for the Kubernetes API, no variables of Services, and no namespace of its host.
 	expectYAML(t, "automountServiceAccountToken", pod.AutomountServiceAccountToken, "false")
 	expectYAML(t, "enableServiceLinks", pod.EnableServiceLinks, "false")
 	expectYAML(t, "hostNetwork", pod.HostNetwork, "false")
 	expectYAML(t, "hostPID", pod.HostPID, "false")
 }
 
-// The gateway derives the memory limit of its garbage collector from the container's limit.
+// The pod requests and limits both CPU and memory. The gateway also derives the memory limit of its garbage collector
+// from the container's limit.
 func TestPodHasResourceLimits(t *testing.T) {
 	t.Parallel()
 
@@ -64,18 +66,20 @@ func TestGracePeriodCoversShutdown(t *testing.T) {
 	}
 	preStopMS := lifecycle.PreStop.Sleep.Seconds * 1000
 
-	const spareMS = 2000
+	const spareMS = 2000 // an arbitrary margin for the process to exit
 	graceMS := *template.Spec.TerminationGracePeriodSeconds * 1000
 	if want := preStopMS + server.DrainTimeoutMS + spareMS; graceMS < want {
 		t.Errorf("the grace period is %d ms, want at least %d: preStop, drain_timeout_ms and %d ms to spare",
 			graceMS, want, spareMS)
 	}
 
+	// The delay is part of the timeout, and must leave time for the requests to finish.
 	if server.DrainDelayMS <= 0 || server.DrainDelayMS >= server.DrainTimeoutMS {
 		t.Errorf("drain_delay_ms is %d, want above 0 and below drain_timeout_ms %d",
 			server.DrainDelayMS, server.DrainTimeoutMS)
 	}
 
+	// The pod counts as ready until failureThreshold probes in a row have failed.
 	probe := container.ReadinessProbe
 	notReadyAfterMS := int64(probe.PeriodSeconds*probe.FailureThreshold) * 1000
 	closedAfterMS := preStopMS + server.DrainDelayMS

@@ -217,6 +217,7 @@ config:
 		}
 	}
 
+	// The bundled Redis is off, and no other one is named.
 	t.Run("no Redis", func(t *testing.T) {
 		t.Parallel()
 		chart := render(t, `redis: {enabled: false}`)
@@ -301,6 +302,7 @@ func TestValuesReachPods(t *testing.T) {
 
 	expectYAML(t, "podLabels", template.Labels["sidecar.istio.io/inject"], `"false"`)
 	expectYAML(t, "podAnnotations", template.Annotations["example.com/port"], `"9901"`)
+	// podAnnotations must not replace the chart's annotation, which restarts the pods when a setting needs that.
 	if template.Annotations["checksum/restart"] == "" {
 		t.Errorf("got the annotations %v, want the chart's own checksum/restart too", template.Annotations)
 	}
@@ -345,6 +347,7 @@ loadBalancerSourceRanges: [10.0.0.0/8]
 ipFamilyPolicy: PreferDualStack
 `)
 
+	// Gossip has a Service of its own, with a fixed port.
 	expectYAML(t, "for gossip", render(t).services["gateway-gossip"].Spec.Ports,
 		`[{name: gossip, port: 7946, targetPort: gossip, appProtocol: tcp}]`)
 }
@@ -417,7 +420,8 @@ func TestNetworkPoliciesCanBeLeftOut(t *testing.T) {
 	f(`networkPolicy: {enabled: false}`)                              // none
 }
 
-// A PodMonitor is optional. It scrapes the admin port with its own token, which the chart adds to the user's tokens.
+// A PodMonitor is optional. It scrapes the admin port with its own read-only token, which the chart adds to the user's
+// tokens. The rest of the expected spec is fixed in the chart's template.
 func TestPodMonitor(t *testing.T) {
 	t.Parallel()
 
@@ -466,19 +470,21 @@ func TestInvalidValuesAreRefused(t *testing.T) {
 		}
 	}
 
-	// The chart's schema names an unknown key, or the path of a value that is not allowed.
+	// The chart's schema names an unknown key.
 	f(`replicaCount: 2`, "replicaCount")
 	f(`image: {pullSecrets: [a]}`, "pullSecrets")
 	f(`redis: {persistence: {class: fast}}`, "'class'")
+	// It names the path of a value that is out of range or has the wrong type.
 	f(`replicas: 0`, "/replicas")
 	f(`service: {type: Ingress}`, "/service/type")
-	f(`env: {A: b}`, "/env")
-	f(`imagePullSecrets: [registry]`, "/imagePullSecrets/0")
-	f(`podAnnotations: {a: true}`, "/podAnnotations/a")
-	f(`config: {admin: off}`, "/config/admin")
-	f(`config: {server: {port: "${PORT}"}}`, "/config/server/port")
+	f(`env: {A: b}`, "/env")                                        // must be a list
+	f(`imagePullSecrets: [registry]`, "/imagePullSecrets/0")        // must be {name: registry}
+	f(`podAnnotations: {a: true}`, "/podAnnotations/a")             // must be a string
+	f(`config: {admin: off}`, "/config/admin")                      // must be a mapping
+	f(`config: {server: {port: "${PORT}"}}`, "/config/server/port") // the manifests need the number
 
-	// These values do not fit the rest of the chart.
+	// These values do not fit the rest of the chart: unprivileged pods, probes on the data port, a fixed port for
+	// gossip, the bundled Redis, its own variables and labels, and a Service of the type ClusterIP.
 	f(`config: {server: {port: 443}}`, "config.server.port must be at least 1024, got 443")
 	f(`config: {server: {builtin: {ready: off}}}`, "config.server.builtin.ready must be data")
 	f(`config: {cluster: {bind: "0.0.0.0:1"}}`, "config.cluster.bind must be 0.0.0.0:7946")
@@ -489,7 +495,8 @@ func TestInvalidValuesAreRefused(t *testing.T) {
 	f(`service: {loadBalancerClass: a}`, "need service.type LoadBalancer, got ClusterIP")
 	f(`service: {externalTrafficPolicy: Local}`, "needs service.type LoadBalancer or NodePort")
 
-	// Two values contradict each other.
+	// Two values contradict each other. Port 80 of the Service leads to http_port, and a PodMonitor scrapes the admin
+	// port.
 	f(`{existingSecret: a, redis: {password: b}}`, "redis.password has no effect")
 	f(`{redis: {enabled: false, address: "a:1"}, config: {redis: {url: "redis://a"}}}`, "redis.address has no effect")
 	f(`{trustedProxies: ["::1"], config: {server: {trusted_proxies: ["::2"]}}}`, "trustedProxies has no effect")
@@ -518,6 +525,7 @@ func TestDocumentedValues(t *testing.T) {
 
 	var files []string
 	for _, block := range blocks {
+		// `gateway check` reads the certificate, so it must exist.
 		files = append(files, strings.ReplaceAll(block[1], "/etc/tls", writeCertificate(t)))
 		chart := render(t, files...)
 		chart.checkConfig(t, chart.secret())

@@ -50,7 +50,7 @@ func TestThreeMachines(t *testing.T) {
 	third := replicas[1]
 
 	// Ann uses some of her quota, on all three machines.
-	const beforeFailover = 12
+	const beforeFailover = 12 // arbitrary: four on each
 	for i := range beforeFailover {
 		cluster.checkStatus(cluster.machines[i%3], "ann", http.StatusOK)
 	}
@@ -84,6 +84,7 @@ func TestThreeMachines(t *testing.T) {
 	}
 	t.Logf("%d requests were admitted with a quota of %d", admitted, quota)
 
+	// The failure of the machine has paged somebody.
 	firing := regexp.MustCompile(
 		`/pager .*"status":"firing","labels":{"alertname":"GatewayDown","instance":"` + master.addr(adminPort))
 	testutil.Eventually(t, "the pager receives GatewayDown", func() bool {
@@ -105,10 +106,12 @@ func TestThreeMachines(t *testing.T) {
 		return strings.Contains(both, "min_slaves_good_slaves:1")
 	})
 	cluster.waitForRedis(replicas...)
+	// Bob still has quota, so his 200 shows that requests get through before Ann's is checked.
 	testutil.Eventually(t, "HAProxy uses the gateways again", func() bool {
 		return cluster.get(third, "bob").Status == http.StatusOK
 	})
 
+	// Her quota is still used up.
 	cluster.checkStatus(third, "ann", http.StatusTooManyRequests)
 
 	// The ACL rules of the guide have allowed all of this.
@@ -224,7 +227,8 @@ func waitForMaster(t *testing.T, machines ...*machine) (master *machine, replica
 	return machines[i], slices.Concat(machines[:i], machines[i+1:])
 }
 
-// checkLoadBalancers checks what an upstream learns through each HAProxy, and what clients cannot reach.
+// checkLoadBalancers checks that through each HAProxy, the upstream gets the client's address and scheme but no forged
+// header, that port 80 redirects to HTTPS, and that the data port has no /metrics.
 func (d *deployment) checkLoadBalancers() {
 	d.t.Helper()
 

@@ -16,6 +16,7 @@ func TestCutOffMasterStopsWriting(t *testing.T) {
 	require(t, "a partition of the three machines", "redis-server", "redis-cli", "envsubst", "openssl")
 
 	setup := newSetup(t, nil) // the files as they are shipped
+	// Only Redis and the sentinels run, so two arbitrary passwords are all the secrets.
 	setup.secrets = "export REDIS_PASSWORD=for-gateways\nexport REDIS_ADMIN_PASSWORD=for-operators\n"
 	machines := setup.installMachines()
 	master := machines[0]
@@ -34,6 +35,7 @@ func TestCutOffMasterStopsWriting(t *testing.T) {
 	waitForWriteReply(t, master, "NOREPLICAS")
 	t.Logf("the master refuses writes after %s", time.Since(cutAt))
 
+	// When the partition heals, it writes again.
 	signalRedis(t, replicas, syscall.SIGCONT)
 	waitForWriteReply(t, master, "OK")
 	waitForMaster(t, machines...)

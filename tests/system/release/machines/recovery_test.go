@@ -30,6 +30,7 @@ func TestRecoveryFromLeakedSecrets(t *testing.T) {
 	blocks := harness.CommandBlocks(t, page, "")
 	forCompose := harness.CommandBlocks(t, page, "With Docker Compose") // the last section, which package compose runs
 	cluster := &recovery{
+		// Without the delay, the many restarts are faster.
 		deployment: deploy(t, "drain_delay_ms: 2000", "drain_delay_ms: 0"),
 		blocks:     blocks[:len(blocks)-len(forCompose)],
 	}

@@ -72,7 +72,7 @@ func TestUnitRuns(t *testing.T) {
 		AdminPort: testutil.Ports(t, 1)[0],
 		Token:     "a-token-for-the-admin-port",
 		Secret:    "${JWT_SECRET}",
-		Bind:      "0.0.0.0:0",
+		Bind:      "0.0.0.0:0", // gossip must work under the restrictions too
 		Sections: `
 routes:
   - path: "/version"
@@ -101,12 +101,14 @@ routes:
 		t.Errorf("the process was %s and is %s, want the same", pid, now)
 	}
 
-	// The restrictions are in force. CAP_NET_BIND_SERVICE is bit 10, or 0x400, and seccomp's mode 2 is a filter.
+	// The restrictions are in force. Root has the user ID 0, CAP_NET_BIND_SERVICE is bit 10, or 0x400, and seccomp's
+	// mode 2 is a filter.
 	status := service.runAsRoot("cat /proc/$1/status", pid)
 	if !regexp.MustCompile(`(?s)Uid:\s+[1-9].*CapEff:\s+0+400\n.*Seccomp:\s+2`).MatchString(status) {
 		t.Errorf("want a user other than root, only CAP_NET_BIND_SERVICE, and a seccomp filter, got\n%s", status)
 	}
 
+	// It stops cleanly, so systemd need not kill it.
 	service.runAsRoot("systemctl stop $NAME")
 	if got := service.property("Result"); got != "success" {
 		t.Errorf("the service ends with %s, want success", got)
