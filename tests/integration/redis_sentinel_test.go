@@ -95,16 +95,17 @@ func (s *sentinelSetup) failOver(sentinel *harness.Redis) {
 func TestLimiterFollowsSentinelFailover(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "Redis Sentinel", "redis-server")
-	bucket := limiter.Bucket{Limit: hourly("failover", 1000), Key: "ann"}
+	bucket := limiter.Bucket{Limit: hourly("failover", 1000), Key: "ann"} // room for all requests
 
 	t.Run("MasterIsKilled", func(t *testing.T) {
 		t.Parallel()
 		setup := startSentinels(t)
+		// The sentinel that the limiter does not listen to starts the failover.
 		rateLimiter, _, sentinel := setup.startLimiter()
 
 		checkOutage(t, rateLimiter, outage{
 			begin: func() {
-				waitForReplica(t, setup.master, "replicated")
+				waitForReplica(t, setup.master, "replicated") // so that the failover loses no charge
 				setup.master.Stop()
 			},
 			end:     func() { setup.failOver(sentinel) },
@@ -129,7 +130,7 @@ func TestLimiterFollowsSentinelFailover(t *testing.T) {
 			servers: []*harness.Redis{setup.replica},
 		}, bucket)
 
-		// When the old master is back, the limiter must stay with the new one.
+		// When the old master is back, the limiter must stay with the new one, which therefore loses tokens.
 		before := tokensLeft(t, setup.replica, bucket)
 		hanging.Resume()
 		setup.master.Resume() // it still acts as the master

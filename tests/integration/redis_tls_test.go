@@ -49,7 +49,7 @@ func TestRedisOverTLS(t *testing.T) {
 			name:      "UntrustedCertificate",
 			addr:      tlsAddr,
 			caFile:    otherCertificate,
-			timeoutMS: longTimeout,
+			timeoutMS: longTimeout, // so that the handshake fails before it times out
 			wantInLog: "certificate signed by unknown authority",
 		},
 		{
@@ -73,6 +73,7 @@ func TestRedisOverTLS(t *testing.T) {
 				return log.Count("limiter: redis unavailable") == 1 && log.Count(test.wantInLog) > 0
 			})
 
+			// "rate:" is the prefix of redis_rate.
 			keys, err := redis.Client.Exists(t.Context(), "rate:"+bucketKey(bucket)).Result()
 			if err != nil || keys != 0 {
 				t.Errorf("got %d keys for the bucket and the error %v, want that Redis was not charged", keys, err)

@@ -43,7 +43,8 @@ func TestManipulatedRedisRecovers(t *testing.T) {
 	}
 }
 
-// checkManipulatedRedis lets write replace each key of a running node, and checks that the node recovers.
+// checkManipulatedRedis lets write replace each key of a running node, and checks that the node recovers: a new
+// revocation is durable, each key is rewritten or expires, and a limited route admits requests with Redis.
 func checkManipulatedRedis(t *testing.T, write func(pipe redis.Pipeliner, key string)) {
 	t.Helper()
 	server := harness.StartRedis(t)
@@ -59,7 +60,7 @@ routes:
 	config.Upstream = harness.StartUpstream(t).URL
 	node := startNodeWithRedis(t, config)
 
-	revokeStolenToken(t, node)
+	revokeStolenToken(t, node) // writes the revocations and the audit log
 	var keys []string
 	testutil.Eventually(t, "Redis has a value of each kind", func() bool {
 		node.Get("/limited")
@@ -80,11 +81,11 @@ routes:
 		t.Fatal(err)
 	}
 
-	revokeStolenToken(t, node)
+	revokeStolenToken(t, node) // must be durable again
 	for _, key := range keys {
 		testutil.Eventually(t, key+" has another value, or expires", func() bool {
 			node.Get("/limited")
-			expires := server.Client.TTL(t.Context(), key).Val() != -1
+			expires := server.Client.TTL(t.Context(), key).Val() != -1 // -1: no expiry
 			return expires || valueOf(t, server, key) != valueOf(t, server, untouched)
 		})
 	}
@@ -116,7 +117,7 @@ routes:
     respond: {status: 200}
     rate_limit: {name: monthly, key_by: global, quota: 5, per: month}
 `))
-	node.Get("/a").CheckStatus(t, "at first", 200)
+	node.Get("/a").CheckStatus(t, "at first", 200) // creates the count
 
 	var keys []string
 	testutil.Eventually(t, "the count is in Redis", func() bool {
@@ -159,11 +160,12 @@ func TestManipulatedSharedValueCountsAsMissing(t *testing.T) {
 	expectValue("at first", missing)
 	put("x")
 	expectValue("after Put", "x")
-	key := server.Client.Keys(ctx, "*:a").Val()[0]
+	key := server.Client.Keys(ctx, "*:a").Val()[0] // the name in Redis has a prefix
 
 	server.Client.Set(ctx, key, strings.Repeat("x", 9<<20), 0) // the client accepts replies of up to 8 MiB
 	expectValue("with a value that is too long", missing)
 
+	// Somebody replaces the string with a value of another type.
 	server.Client.Del(ctx, key)
 	server.Client.RPush(ctx, key, "x")
 	expectValue("with a list", missing)
@@ -194,7 +196,7 @@ func TestManipulatedLockStillExpires(t *testing.T) {
 		t.Errorf("whoever waits for a lock has extended it to %s", left)
 	}
 
-	// It restores an expiry that is missing.
+	// A failed attempt restores an expiry that is missing: the hour of tryLock, less the time since then.
 	server.Client.Persist(ctx, key)
 	if tryLock() {
 		t.Error("a lock without an expiry was taken twice")
@@ -203,6 +205,7 @@ func TestManipulatedLockStillExpires(t *testing.T) {
 		t.Errorf("the lock expires in %s, want an hour", left)
 	}
 
+	// The manipulated lock can still be released.
 	if err := values.Unlock(ctx, "b"); err != nil {
 		t.Error(err)
 	}

@@ -49,6 +49,7 @@ routes:
 	const wantError = "routes[0].rate_limit.rps: must be at least 1, got -1 (line 6)"
 	nodetest.WaitForLog(t, node, `"level":"error"`, wantError, node.File)
 
+	// A valid file loads again. The counter keeps the earlier failure.
 	node.Replace(fmt.Sprintf(file, 6))
 	expectReport(report{result: "ok", loads: 2, failures: 1, lastSuccess: 1})
 }

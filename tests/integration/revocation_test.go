@@ -26,6 +26,7 @@ func TestRevocationReachesAllNodes(t *testing.T) {
 	waitForStolenTokenStatus(t, 200, nodes...)
 
 	revokeStolenToken(t, nodes[0])
+	// A third node joins only after the revocation.
 	config.Join = nodes[0].Cluster().Own().Address
 	nodes = append(nodes, startNode(t, config))
 	waitForStolenTokenStatus(t, 401, nodes...)
@@ -33,6 +34,7 @@ func TestRevocationReachesAllNodes(t *testing.T) {
 	deleteRevocation(t, nodes[2])
 	waitForStolenTokenStatus(t, 200, nodes...)
 
+	// The deletion does not keep the token from being revoked again.
 	revokeStolenToken(t, nodes[1])
 	waitForStolenTokenStatus(t, 401, nodes...)
 }
@@ -46,6 +48,7 @@ func TestRevocationSurvivesKeyChangeAndRestart(t *testing.T) {
 	node := startNode(t, config)
 	revokeStolenToken(t, node)
 
+	// Add the new key, put it first, and remove the old one.
 	for _, keys := range [][]string{
 		{oldClusterKey, newClusterKey},
 		{newClusterKey, oldClusterKey},
@@ -77,7 +80,8 @@ func TestGarbageInRedisIsReplaced(t *testing.T) {
 	node := startNode(t, config)
 	revokeStolenToken(t, node)
 
-	// The revocations are a hash. Its field "" is the digest, and its only other field is the revocation.
+	// The revocations are a hash. Its field "" is the digest, and its only other field is the revocation. First the
+	// whole hash is replaced. Then the revocation and the digest are forged, and a malformed field is added.
 	hash := redis.Client.Keys(t.Context(), "gateway:map:revocations:*").Val()[0]
 	revocation := slices.Max(redis.Client.HKeys(t.Context(), hash).Val())
 	for _, damage := range [][]any{
@@ -93,6 +97,7 @@ func TestGarbageInRedisIsReplaced(t *testing.T) {
 			t.Fatal(err)
 		}
 
+		// The next node has no peer, so it knows only what this one has written back.
 		node.Stop()
 		node = startNode(t, config)
 		waitForStolenTokenStatus(t, 401, node)
@@ -123,6 +128,7 @@ routes:
 	clock := testutil.NewRunningClock()
 	node = startNodeWithClock(t, config, clock)
 
+	// Without the stored keys and revocations, only the key of the file and the open route work.
 	for range 30 { // more than the 20 failed logins a second after which an address gets a 429
 		node.Get("/private", "X-API-Key", key).CheckProblem(t, 503, "keys-unavailable")
 	}
@@ -130,7 +136,7 @@ routes:
 	node.Get("/private", "X-API-Key", "of-the-file").CheckStatus(t, "a key of the file", 200)
 	node.Get("/open").CheckStatus(t, "an open route", 200)
 
-	// An operator cannot list the keys, but can delete one.
+	// An operator cannot list the keys, but can delete one. 202 says that the deletion is not stored yet.
 	expectContains(t, "the list", expectAdmin(t, node, "GET /keys", "", 503), "not loaded")
 	expectContains(t, "a deletion", expectAdmin(t, node, "DELETE /keys/leaked", "", 202), `"durable": false`)
 
@@ -174,8 +180,8 @@ func TestNewNodeWithoutRedisWaitsForRevocations(t *testing.T) {
 	got := second.Get("/private", "Authorization", token).Status
 
 	// A starting node gives up waiting after some seconds, so a start that a busy machine has held up proves nothing.
-	// It usually takes about a second.
-	if got != 401 && time.Since(start) < 2*time.Second { // on a busy machine, the node can give up
+	// It usually takes about a second; the rest of the 2 s is slack.
+	if got != 401 && time.Since(start) < 2*time.Second {
 		t.Errorf("the first request got status %d, want 401", got)
 	}
 }
@@ -185,7 +191,7 @@ func TestRevocationDuringShutdownIsNotLost(t *testing.T) {
 	t.Parallel()
 	config := nodeConfig(harness.StartRedis(t).Addr, privateRoute)
 	node := startNode(t, config.WithFreePorts(t)) // no other test may get the admin port once it is closed
-	waitForStolenTokenStatus(t, 200, node)
+	waitForStolenTokenStatus(t, 200, node)        // the node has loaded the revocations
 
 	conn, err := net.Dial("tcp", node.Admin)
 	if err != nil {

@@ -36,7 +36,7 @@ func TestRulesAndPanelsUseExistingMetrics(t *testing.T) {
 	existing := map[string]bool{"up": true, onlyWithTLS: true} // Prometheus itself adds "up"
 	for name := range metricNames(node.metricsPage(t)) {
 		existing[name] = true
-		existing[name+"_bucket"] = true
+		existing[name+"_bucket"] = true // the series of a histogram; allowed for any name
 		existing[name+"_count"] = true
 		existing[name+"_sum"] = true
 	}
@@ -55,7 +55,7 @@ func TestRulesAndPanelsUseExistingMetrics(t *testing.T) {
 	for _, panel := range append(panels, variables...) {
 		queries[panel.Title] = strings.Join(panel.Queries, " + ")
 	}
-	if len(queries) < 40 {
+	if len(queries) < 40 { // an arbitrary minimum
 		t.Fatalf("found only %d rules and panels, so the files were not read correctly", len(queries))
 	}
 

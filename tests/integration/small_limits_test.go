@@ -71,7 +71,7 @@ func TestClientCanCountAlongWithASmallLimit(t *testing.T) {
 			}
 			token := nodetest.TokenWith(t, test.claims)
 
-			for i := range 6 {
+			for i := range 6 { // twice around the three nodes
 				sent := i + 1
 				expectRemaining(t, nodes[i%len(nodes)], token, test.wantNumber-sent)
 			}
@@ -94,7 +94,7 @@ func TestClientThatChangesNodesGetsItsWholeSmallLimit(t *testing.T) {
 		expectRemaining(t, nodes[1], token, 100-sent)
 	}
 
-	expectServedOutOf30(t, nodes, "ann", "default", 0)
+	expectServedOutOf30(t, nodes, "ann", "default", 0) // all 100 are used, so no node serves another
 }
 
 // From a million on, a node counts requests itself and reports them to Redis later. A user whose plan changes between a
@@ -105,11 +105,13 @@ func TestQuotaKeepsItsCountAcrossTheThresholdForWriteBehind(t *testing.T) {
 	small := nodetest.TokenWith(t, map[string]any{"sub": "ann"})
 	large := nodetest.TokenWith(t, map[string]any{"sub": "ann", "plan": "pro"})
 
+	// Each response has the caller's current quota, less all of ann's requests so far.
 	expectRemaining(t, node, small, 1000-1)
 	expectRemaining(t, node, large, 2_000_000-2)
 	expectRemaining(t, node, large, 2_000_000-3)
 	expectRemaining(t, node, small, 1000-4)
 
+	// The large quota really was counted by the node.
 	nodetest.WaitForLog(t, node, `"limit_source":"write_behind"`)
 }
 

@@ -113,7 +113,7 @@ func TestKeyChangeThroughNodeThatSharesOnlyRedis(t *testing.T) {
 
 			// A new node loads what both have stored.
 			witness := startNode(t, config)
-			expectAdmin(t, witness, "GET /keys", "", 200)
+			expectAdmin(t, witness, "GET /keys", "", 200) // 200 means that it has loaded the keys
 			witness.Get("/private", "X-API-Key", secret).CheckStatus(t, "the key", test.wantKeyStatus)
 		})
 	}
@@ -136,6 +136,7 @@ func TestKeyChangeInSplitWithoutRedis(t *testing.T) {
 	}
 	harness.WaitForMembers(t, nodes)
 
+	// Before the split, all nodes get the keys that the cases begin with.
 	ahead := nodes[0]
 	stale := nodes[2]
 	secrets := map[string]string{}
@@ -154,7 +155,7 @@ func TestKeyChangeInSplitWithoutRedis(t *testing.T) {
 
 	for _, test := range staleCases() {
 		known := secrets[test.name]
-		secrets[test.name] = test.makeMissedChange(t, ahead, known, 202)
+		secrets[test.name] = test.makeMissedChange(t, ahead, known, 202) // 202: not durable in this half either
 
 		// The stale half issues no new secret. And repeating a request does not make it any more certain.
 		expectAdmin(t, stale, "POST /keys/"+test.name+"/rotate", `{"overlap_s": 0}`, 503)
@@ -162,7 +163,7 @@ func TestKeyChangeInSplitWithoutRedis(t *testing.T) {
 			expectAdmin(t, stale, test.method+" /keys/"+test.name, test.body, test.wantInSplit)
 		}
 
-		if known != "" { // a key can be revoked during the split
+		if known != "" { // the stale half applies the change to a key that it knows
 			waitForKeyStatus(t, known, test.wantKeyStatus, nodes[2:]...)
 		}
 	}
@@ -177,6 +178,7 @@ func TestKeyChangeInSplitWithoutRedis(t *testing.T) {
 		t.Errorf("got the unconfirmed nodes %v, want the two that are lost", receipt.Unconfirmed)
 	}
 
+	// After the split, the same requests become durable (200), and take effect on all nodes.
 	for _, heal := range heals {
 		heal()
 	}
@@ -214,19 +216,19 @@ routes:
 
 	f("add a key that was deleted", func(t *testing.T, ahead, stale *harness.Node) {
 		deleteKey(t, ahead, "shop")
-		addWriteKey(t, stale, "shop")
+		addWriteKey(t, stale, "shop") // the name is free only if the node learns of the deletion
 	})
 
 	f("delete a new revocation", func(t *testing.T, ahead, stale *harness.Node) {
 		revokeStolenToken(t, ahead)
-		deleteRevocation(t, stale)
+		deleteRevocation(t, stale) // would get a 404 if the node did not read Redis
 	})
 
 	f("end a new override", func(t *testing.T, ahead, stale *harness.Node) {
 		const request = "POST /cluster/breakers"
 		expectAdmin(t, ahead, request, `{"backend": "127.0.0.1:1", "state": "open", "for_s": 3600}`, 200)
-		expectAdmin(t, stale, request, `{"backend": "127.0.0.1:1", "state": "auto"}`, 200)
-		expectAdmin(t, ahead, "DELETE /keys/unknown", "", 404) // makes the node read Redis
+		expectAdmin(t, stale, request, `{"backend": "127.0.0.1:1", "state": "auto"}`, 200) // ends the override
+		expectAdmin(t, ahead, "DELETE /keys/unknown", "", 404)                             // makes the node read Redis
 
 		override := ahead.Cluster().Breaker("127.0.0.1:1").Override
 		if override != nil {

@@ -122,6 +122,7 @@ routes:
 			}
 		})
 	}
+	// The number is arbitrary. It only shows that the load has begun.
 	testutil.Eventually(t, "clients receive responses", func() bool { return client.responses.Load() > 50 })
 
 	node.Signal(syscall.SIGTERM)

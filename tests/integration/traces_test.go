@@ -171,6 +171,7 @@ routes:
 		t.Errorf("spans differ (-want +got):\n%s", diff)
 	}
 
+	// The 1 is the count of the bucket. Only the OpenMetrics format has exemplars.
 	exemplar := regexp.MustCompile(
 		`http_request_duration_seconds_bucket\{route="/users/\*",le="[^"]+"\} 1 # \{trace_id="` + id + `"\}`)
 	page := node.MetricsPage("Accept", "application/openmetrics-text;version=1.0.0").Body
@@ -185,7 +186,8 @@ routes:
 	}
 }
 
-// Steps that succeed within 5 ms have no span of their own. Steps that fail have one. A health check has no trace.
+// A step that fails has a span of its own, which names the error. A health check has no trace. [summarize] leaves out
+// the spans of auth and the limiter if they have succeeded.
 func TestTraceShowsFailedStep(t *testing.T) {
 	t.Parallel()
 	traces := startCollector(t)
@@ -199,8 +201,8 @@ routes:
   - {path: /dead, upstream: "http://127.0.0.1:1", retry: {attempts: 0}}
 `,
 	}
-	local := harness.Start(t, config.YAML())
-	config.Redis = "127.0.0.1:1" // nothing listens there
+	local := harness.Start(t, config.YAML()) // has no Redis in its file, so its limiter does not fail
+	config.Redis = "127.0.0.1:1"             // nothing listens there
 	withoutRedis := harness.Start(t, config.YAML())
 
 	tests := []struct {
@@ -254,7 +256,7 @@ routes:
 		},
 	}
 
-	local.Get("/health")
+	local.Get("/health")         // first, so that its span would arrive before the others
 	for _, test := range tests { // before the subtests, so that one export has all traces
 		test.node.Get(test.path, "X-Request-ID", test.requestID)
 	}
@@ -309,7 +311,7 @@ routes:
 		spanMS[span.GetName()] += float64(span.GetEndTimeUnixNano()-span.GetStartTimeUnixNano()) / 1e6
 	}
 
-	// They may differ by a tenth: the log has whole microseconds, and spans have the time of the wall clock.
+	// The log has whole microseconds, and spans have the time of the wall clock, so they may differ. A tenth is slack.
 	for _, step := range []string{"auth", "queue"} {
 		logged := line[step+"_ms"].(float64)
 		if logged < 10 {

@@ -58,6 +58,7 @@ func TestUsageIsUnknownWhileRedisIsDown(t *testing.T) {
 	relay.Open()
 	harness.WaitForRedis(t, operated)
 
+	// With Redis, the usage is known again. The refunds of 10 that got a 503 have changed nothing.
 	body := expectAdmin(t, operated, "GET /limits/quota?key=127.0.0.1", "", 200)
 	if !strings.Contains(body, `"used": 10`) {
 		t.Errorf("got %s, want 10 used: a refund that has failed must not run later", body)

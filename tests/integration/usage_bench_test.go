@@ -31,7 +31,8 @@ func BenchmarkListUsage(b *testing.B) {
 	node.Token = config.Token
 	harness.WaitForRedis(b, node)
 
-	// Each caller has a UUID, usage in two months, a refund, a plan, and the receipts of three nodes.
+	// Each caller has a UUID, usage in two months, a refund, a plan, and the receipts of three nodes. A count is "TAKEN
+	// REFUNDED AT QUOTA CLAIMED PLAN", as in quota.lua, and a receipt is "ID AMOUNT". The values are arbitrary.
 	months := []string{listUsage(b, node, "period=previous").Period, listUsage(b, node, "").Period}
 	_, err := server.Client.Pipelined(b.Context(), func(pipe redis.Pipeliner) error {
 		for i := range callers {
@@ -44,7 +45,7 @@ func BenchmarkListUsage(b *testing.B) {
 				pipe.ZAdd(b.Context(), fmt.Sprint(key, ":", node), redis.Z{Member: "1 1"})
 			}
 
-			if i%1000 == 0 {
+			if i%1000 == 0 { // sends the commands in batches
 				if _, err := pipe.Exec(b.Context()); err != nil {
 					return err
 				}

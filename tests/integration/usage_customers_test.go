@@ -41,7 +41,7 @@ routes:
 
 		admitted := 0
 		for _, plan := range []string{"default", "pro"} {
-			for range 10 {
+			for range 10 { // more than either quota
 				if getAs(t, node, "ann", plan).Status == http.StatusOK {
 					admitted++
 				}
@@ -55,7 +55,7 @@ routes:
 		if len(buckets) != 1 {
 			t.Fatalf("got the buckets %q, want one", buckets)
 		}
-		if ttl := redis.Client.TTL(t.Context(), buckets[0]).Val(); ttl < 31*24*time.Hour {
+		if ttl := redis.Client.TTL(t.Context(), buckets[0]).Val(); ttl < 31*24*time.Hour { // the longest month
 			t.Errorf("the usage expires in %s, want it for the whole next month", ttl)
 		}
 	})
@@ -73,8 +73,8 @@ func TestCustomerWithoutAHeaderIsNotAnonymous(t *testing.T) {
 		for range 5 {
 			node.Get("/a", "Authorization", "Bearer "+harness.Token(t, "ann"), "X-Project", "shop")
 		}
-		sendRequests(t, node, 20, "ann", noPlan)
-		node.Get("/a", "X-Project", "shop")
+		sendRequests(t, node, 20, "ann", noPlan) // without a project
+		node.Get("/a", "X-Project", "shop")      // anonymous, so the list below leaves it out
 
 		customers := listUsage(t, node, "anonymous=false")
 		rows := customers.Callers

@@ -172,6 +172,7 @@ func (s *seller) expectBillAfterRestart(wantRequests int, wantWarning string) {
 	s.expectBill(wantRequests, wantWarning)
 }
 
+// Outages and deployments that lose no request must not put a warning on the bill.
 func TestExportRaisesNoFalseAlarm(t *testing.T) {
 	t.Parallel()
 	shop := newSeller(t, harness.StartRedis(t))
@@ -196,7 +197,8 @@ func TestExportRaisesNoFalseAlarm(t *testing.T) {
 	shop.relay.Open()
 	shop.expectBillAfterRestart(120, noWarning)
 
-	// Redis has been counting since the first start, which is no loss for the month before.
+	// Redis has been counting since the first start, which is no loss for the month before. That time has not moved,
+	// and is recent; the hour is slack.
 	previous := shop.list(shop.nodes[0], "previous")
 	if previous.Warning != "" {
 		t.Errorf("got the warning %q for the previous month, want none", previous.Warning)
@@ -218,6 +220,7 @@ func TestExportWarnsOfAnEmptyRedis(t *testing.T) {
 	shop.relay.Open()
 
 	shop.expectBillAfterRestart(0, lostData)
+	// Redis would have had the previous month's counts too.
 	if got := shop.list(shop.nodes[0], "previous").Warning; !strings.Contains(got, lostData) {
 		t.Errorf("got %q for the previous month, want a warning", got)
 	}
@@ -227,7 +230,7 @@ func TestExportWarnsOfAnEmptyRedis(t *testing.T) {
 func TestExportWarnsOfARestoredBackup(t *testing.T) {
 	t.Parallel()
 	shop := startSeller(t, startRedisProcess(t))
-	shop.redis.Client.Save(t.Context())
+	shop.redis.Client.Save(t.Context()) // the backup, which Redis loads at its next start
 	shop.serve60Requests()
 	shop.expectBill(120, noWarning)
 
@@ -280,6 +283,7 @@ func TestExportWarnsOfADeploymentInAnOutage(t *testing.T) {
 func TestExportWarnsOfEvictions(t *testing.T) {
 	t.Parallel()
 	redis := startRedisProcess(t)
+	// With a limit of one byte, Redis evicts each key that has an expiry. Then 0 lifts the limit.
 	evictAll := func() {
 		redis.Configure("maxmemory-policy", "volatile-lru", "maxmemory", "1")
 		testutil.Eventually(t, "Redis has evicted all that it can", func() bool {
@@ -334,6 +338,7 @@ func TestExportAfterAMoveToAnotherRedis(t *testing.T) {
 		replica := startReplica(shop)
 
 		// Halfway through the deployment, each node has another master. The old one gets 30 of the 60 new requests.
+		// Promotes it, while the old master still accepts writes.
 		replica.Client.Do(t.Context(), "replicaof", "no", "one")
 		shop.config.Redis = replica.Addr
 		shop.replaceOldest()
@@ -368,7 +373,7 @@ func TestOneShardIsNotTakenForAllOfRedis(t *testing.T) {
 	t.Parallel()
 	requireRedisSetting(t, "Redis Cluster", "cluster-port")
 	shard := harness.StartRedisCluster(t, 1)[0]
-	shard.Configure("cluster-require-full-coverage", "no")
+	shard.Configure("cluster-require-full-coverage", "no") // keeps it serving when a slot is missing
 
 	node := startNodeWithRedis(t, limitConfig(shard.Addr, countedCalls))
 	sendRequests(t, node, 2, "ann", noPlan)
@@ -387,7 +392,7 @@ func TestOneShardIsRecognizedWithoutInfo(t *testing.T) {
 	t.Parallel()
 	requireRedisSetting(t, "Redis Cluster", "cluster-port")
 	shard := harness.StartRedisCluster(t, 2)[0]
-	setRedisUser(t, shard, "default -info")
+	setRedisUser(t, shard, "default -info") // takes INFO away from the default user
 	client := newRedisClient(t, redisAt(shard.Addr))
 
 	err := client.ScanKeys(t.Context(), redisclient.KeyScan{})
@@ -403,7 +408,7 @@ func TestCountingSinceCoversEveryShard(t *testing.T) {
 	shards := startRedisCluster(t)
 	config := limitConfig(shards.servers[0].Addr, countedCalls)
 	config.RedisMore = inRedisCluster
-	config.NoClusterKey = true
+	config.NoClusterKey = true // a bill must not depend on one
 
 	// countingSince runs a node just long enough to ask it.
 	countingSince := func() time.Time {

@@ -40,7 +40,8 @@ routes:
 		// The caller has used 4, and its quota is now 2.
 		getAs(t, old, "downgraded", "default").CheckStatus(t, "after the downgrade", 429)
 		sendRequests(t, old, 3, "earlier", "pro")
-		sendRequests(t, old, 2, "unlisted", "=trial")
+		sendRequests(t, old, 2, "unlisted", "=trial") // by_plan lacks this plan, so its quota is 2
+		// This caller has a quota of its own in a claim.
 		old.Get("/a", "Authorization", nodetest.TokenWith(t, map[string]any{"sub": "own", "quota": 77}))
 		old.Get("/a") // anonymous
 		old.Stop()
@@ -61,7 +62,7 @@ routes:
 			"ann":        {Plan: "pro", Capacity: 5000.0, Remaining: 5000.0 - 6},
 			"bob":        {Plan: "vip", Unlimited: true},
 			"downgraded": {Plan: "default", Capacity: 2.0, Remaining: 0.0},
-			"earlier":    {},
+			"earlier":    {}, // neither its plan nor its quota is known
 		} {
 			var got lookup
 			node.AdminRequest(http.MethodGet, "/limits/calls?key="+user, "").JSON(t, &got)
@@ -70,7 +71,8 @@ routes:
 			}
 		}
 
-		// The apostrophe keeps a spreadsheet from taking =trial for a formula.
+		// The apostrophe keeps a spreadsheet from taking =trial for a formula. The anonymous client is counted by its
+		// address, in a copy of the limit whose ID is "ip:" and that of the limit, "name:calls".
 		expectContains(t, "the CSV file", get("/limits/calls/usage?format=csv"), `key,used,limit,plan,quota
 ann,6,calls,pro,5000
 bob,5,calls,vip,unlimited

@@ -147,8 +147,8 @@ func (c *billedCluster) waitForExactUsage(period string, lastRequest time.Time) 
 func TestUsageIsExact(t *testing.T) {
 	t.Parallel()
 
-	// This is the user of each request. A few send thousands, and most send one or two. Their names have characters
-	// with a meaning in Redis.
+	// This is the user of each request, out of 5000. A few send thousands, and most send one or two; the seed and the
+	// exponent are arbitrary. Their names have characters with a meaning in Redis.
 	zipf := rand.NewZipf(rand.New(rand.NewPCG(1, 2)), 1.1, 1, 4999)
 	users := make([]string, 10_000)
 	if testing.Short() {
@@ -167,7 +167,7 @@ func TestUsageIsExact(t *testing.T) {
 			zone:   writeZone(t, midnight),
 			sent:   map[string]map[string]int{"previous": {}, "current": {}},
 		}
-		billed.config.Bind = "127.0.0.1:0"
+		billed.config.Bind = "127.0.0.1:0" // the gossip address of the nodes that join later
 		billed.nodes = harness.StartClusterWith(t, 3, config, func(config harness.Config) *harness.Node {
 			return harness.StartProcess(t, config.YAML(), billed.zone)
 		})
@@ -177,7 +177,7 @@ func TestUsageIsExact(t *testing.T) {
 		// is replaced during each.
 		third := len(users) / 3
 		billed.sendDuringRestart(users[:third])
-		time.Sleep(time.Until(midnight) - 200*time.Millisecond)
+		time.Sleep(time.Until(midnight) - 200*time.Millisecond) // so that this third begins just before it
 		billed.sendDuringRestart(users[third : 2*third])
 		time.Sleep(time.Until(midnight))
 		billed.sendDuringRestart(users[2*third:])
@@ -226,7 +226,7 @@ func TestUnlimitedQuotaOnlyCounts(t *testing.T) {
 	relay.Close()
 	harness.WaitForLocalLimits(t, node)
 	sendRequests(t, node, 10, "bob", "pro").CheckStatus(t, "the last of 10 requests without Redis", 200)
-	expectAdmin(t, node, "GET /limits/calls/usage", "", 503)
+	expectAdmin(t, node, "GET /limits/calls/usage", "", 503) // the list needs Redis
 
 	relay.Open()
 	harness.WaitForRedis(t, node)
@@ -236,7 +236,8 @@ func TestUnlimitedQuotaOnlyCounts(t *testing.T) {
 	getAs(t, node, "bob", "default").CheckStatus(t, "after a downgrade", 429) // 17 used of 3
 }
 
-// A shadow quota serves and bills the requests above it, and reports how many it would have rejected.
+// A shadow quota serves and bills the requests above it, and reports how many it would have rejected. With strict:
+// false, each node counts by itself and reports to Redis later.
 func TestShadowQuotaCountsTheOverage(t *testing.T) {
 	t.Parallel()
 	const limit = "{name: calls, key_by: user, quota: 20, per: month, shadow: true, strict: false}"
@@ -245,7 +246,7 @@ func TestShadowQuotaCountsTheOverage(t *testing.T) {
 
 	sendRequests(t, nodes[0], 25, "ann", noPlan)
 	sendRequests(t, nodes[1], 25, "ann", noPlan)
-	sendRequests(t, nodes[1], 20, "bob", noPlan)
+	sendRequests(t, nodes[1], 20, "bob", noPlan) // exactly the quota, so none would be rejected
 
 	listUsage(t, nodes[1], "") // makes that node report its usage now
 	expectUsage(t, nodes[0], "ann 50, bob 20")
@@ -281,6 +282,8 @@ routes:
 	getAs(t, node, "refunded", noPlan)
 	expectAdmin(t, node, "POST /limits/calls?key=refunded", `{"return": 1}`, 200)
 
+	// The list is provisional, because the month has not ended. Its third row is the anonymous client, who is counted
+	// in a copy of the limit. The ID of that copy is "ip:" and that of the limit, "name:calls".
 	current := listUsage(t, node, "")
 	if !current.Provisional || current.More {
 		t.Errorf("got provisional: %t and more: %t, want true and false", current.Provisional, current.More)
@@ -336,6 +339,7 @@ func TestUsageIncludesRemovedPlans(t *testing.T) {
 
 	after := startNodeWithRedis(t, limitConfig(redis.Addr, withoutPro))
 
+	// The file no longer knows the limit of pro, so its row has the ID from Redis: "name:calls", "@" and the plan.
 	want := []usageRow{
 		{Key: "127.0.0.1", Limit: "name:calls@pro", Used: 2},
 		{Key: "127.0.0.1", Limit: "calls", Used: 1},
@@ -380,17 +384,18 @@ func TestUsageEscapesKeysThatClientsChoose(t *testing.T) {
 		{"acme", "acme"},
 		{"a,b", "a,b"},
 
-		// Formulas
+		// Formulas get an apostrophe, which makes them text.
 		{"%3D1%2B1", "'=1+1"},
 		{"%20@SUM(A1)", "' @SUM(A1)"},
 		{"a%3B-1", "a;'-1"}, // some spreadsheets begin a cell at a semicolon
 
-		// Control characters and invalid UTF-8
+		// Control characters and invalid UTF-8 are quoted as in Go, after an apostrophe.
 		{"%1B[2J", `'"\x1b[2J"`},
 		{"a%C2%9Bb%E2%80%AE", `'"a\u009bb\u202e"`},
 		{"%FF", `'"\xff"`},
 
-		// What looks like a secret: at least 16 characters, with a digit or an upper-case letter
+		// What looks like a secret: at least 16 characters, with a digit or an upper-case letter. It is shown as the
+		// first half of its SHA-256.
 		{"sk_live_0123456789abcde", "hash:1dbb65c2a331045557126abd05e48359"},
 	}
 	want := map[string]bool{"key": true} // the heading of the column
@@ -403,7 +408,7 @@ func TestUsageEscapesKeysThatClientsChoose(t *testing.T) {
 	if download := expectAdmin(t, node, "GET /limits/calls/usage?format=csv", "", 200); download != file.Stdout {
 		t.Errorf("the download is\n%s\nbut the command prints\n%s", download, file.Stdout)
 	}
-	expectContains(t, "standard error", file.Stderr, "(provisional): 9 callers")
+	expectContains(t, "standard error", file.Stderr, "(provisional): 9 callers") // the day has not ended
 
 	records, err := csv.NewReader(strings.NewReader(file.Stdout)).ReadAll()
 	if err != nil {
@@ -441,7 +446,7 @@ func TestClientsCannotForgeOrHideTheirRow(t *testing.T) {
 
 	send("0b7e3c1a-5d2f-4e8b-9a6c-1f0e2d3c4b5a") // looks like a secret
 	_, itsHash, _ := strings.Cut(listUsage(t, node, "").Callers[0].Key, ",")
-	send(itsHash) // tries to share the first row
+	send(itsHash) // tries to share the first row, but is hashed again
 	send(strings.Repeat("x", 200))
 
 	// These 40 bytes take 120 once they are escaped. With "annabelle," that is above the 128 bytes (maxKeyLen) from
@@ -475,7 +480,7 @@ func TestUsageIsNeverAShorterList(t *testing.T) {
 			config.RedisMore = inRedisCluster
 			node := startNodeWithRedis(t, config)
 
-			for i := range 30 {
+			for i := range 30 { // enough to spread over the three shards
 				getAs(t, node, fmt.Sprint("user", i), noPlan)
 			}
 			if got := len(listUsage(t, node, "top=all").Callers); got != 30 {
@@ -499,7 +504,7 @@ func TestUsageIsNeverAShorterList(t *testing.T) {
 	f("the cluster has forgotten a shard", func(shards *redisCluster) {
 		id := shards.id(1)
 		shards.servers[1].Stop()
-		for _, i := range []int{0, 2, 3} {
+		for _, i := range []int{0, 2, 3} { // all other servers: two masters and the replica
 			shards.do(i, "config", "set", "cluster-require-full-coverage", "no")
 			shards.do(i, "cluster", "forget", id)
 		}
@@ -511,6 +516,7 @@ func TestUsageCanBeListedThroughSentinel(t *testing.T) {
 	harness.Require(t, "Sentinel", "redis-server")
 	setup := startSentinels(t)
 	config := limitConfig(setup.sentinels[0].Addr, "{name: calls, key_by: user, quota: unlimited, per: month}")
+	// The sentinels call their master "main".
 	config.RedisMore = "mode: sentinel, master_name: main"
 	node := startNodeWithRedis(t, config)
 
@@ -547,7 +553,7 @@ func TestUsageErrorNamesTheMissingRight(t *testing.T) {
 	harness.RequireRealRedis(t, "rights in Redis")
 	redis := harness.StartRedis(t)
 	node := startNodeWithRedis(t, limitConfig(redis.Addr, countedCalls))
-	setRedisUser(t, redis, "default -scan")
+	setRedisUser(t, redis, "default -scan") // takes SCAN, which the list needs, away from the node's user
 
 	response := expectAdmin(t, node, "GET /limits/calls/usage", "", 503)
 

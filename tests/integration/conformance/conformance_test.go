@@ -28,7 +28,7 @@ func TestMethodsPassUnchanged(t *testing.T) {
 			})
 		}
 	}
-	gateway.expectUnchanged(request{method: "TRACE"})
+	gateway.expectUnchanged(request{method: "TRACE"}) // must not have a body (RFC 9110)
 }
 
 func TestTargetsPassUnchanged(t *testing.T) {
@@ -98,6 +98,7 @@ func TestRequestBodiesPassUnchanged(t *testing.T) {
 	gateway := newComparer(t)
 
 	// The server reads a body of up to 8192 bytes at once (server.MaxBufferedBody), and streams a larger one.
+	// The sizes that are not next to that limit are arbitrary.
 	for _, size := range []int{1, 100, 4096, 8191, 8192, 8193, 65_536, 1_000_000} {
 		body := strings.Repeat("0123456789abcdef", size/16+1)[:size]
 		for _, method := range []string{"POST", "PUT"} {
@@ -130,13 +131,13 @@ func TestRequestBodiesPassUnchanged(t *testing.T) {
 	gateway.expectUnchanged(request{
 		method: "POST",
 		header: []string{"Content-Encoding: gzip"},
-		body:   "\x1f\x8bnot really",
+		body:   "\x1f\x8bnot really", // invalid, so the gateway must not try to decompress it
 	})
 	gateway.expectUnchanged(request{method: "POST", header: []string{"Expect: 100-continue"}, body: "asked for"})
 	gateway.expectUnchanged(request{
 		method: "POST",
 		header: []string{"Digest: sha-256=x"},
-		body:   "\x00\x01\xff\r\n\r\n",
+		body:   "\x00\x01\xff\r\n\r\n", // binary, with what looks like the end of a header
 	})
 }
 
@@ -155,7 +156,7 @@ func TestStatusesPassUnchanged(t *testing.T) {
 			respond: func(w http.ResponseWriter, _ *http.Request) {
 				w.Header().Set("X-Status", fmt.Sprint(status))
 				w.WriteHeader(status)
-				if status != 204 && status != 304 {
+				if status != 204 && status != 304 { // these cannot have a body
 					_, _ = fmt.Fprint(w, "status ", status)
 				}
 			},
@@ -236,7 +237,7 @@ func TestResponseBodiesPassUnchanged(t *testing.T) {
 				method: method,
 				label:  fmt.Sprint("chunked ", size),
 				respond: func(w http.ResponseWriter, _ *http.Request) {
-					w.(http.Flusher).Flush()
+					w.(http.Flusher).Flush() // before the body, so that the response has no length
 					_, _ = w.Write(body)
 				},
 			})
@@ -274,6 +275,7 @@ func TestResponseBodiesPassUnchanged(t *testing.T) {
 		})
 	}
 
+	// A stream of events, each of which is flushed. The numbers are arbitrary.
 	for _, pieces := range []int{1, 3, 50} {
 		gateway.expectUnchanged(request{
 			label: fmt.Sprint("pieces ", pieces),
@@ -287,7 +289,7 @@ func TestResponseBodiesPassUnchanged(t *testing.T) {
 	}
 
 	// An incomplete body from the upstream must be incomplete for the client, too.
-	for _, length := range []string{"100000", ""} {
+	for _, length := range []string{"100000", ""} { // more than is sent, and chunked
 		gateway.expectUnchanged(request{
 			label: "incomplete " + length,
 			respond: func(w http.ResponseWriter, _ *http.Request) {
@@ -330,8 +332,8 @@ func TestRangesAndConditionsPassUnchanged(t *testing.T) {
 		{"Range: bytes=-5"},
 		{"Range: bytes=0-199999"},
 		{"Range: bytes=300000-"}, // beyond the end
-		{"Range: bytes=5-1"},
-		{"Range: lines=1-2"},
+		{"Range: bytes=5-1"},     // invalid
+		{"Range: lines=1-2"},     // an unknown unit
 		{"Range: bytes=0-9", `If-Range: "v1"`},
 		{"Range: bytes=0-9", `If-Range: "v0"`},
 		{`If-None-Match: "v1"`},
@@ -369,8 +371,9 @@ func TestUnusualUpstreamResponses(t *testing.T) {
 			wantStatus: 200,
 			wantBody:   "ok",
 		},
-		{response: "HTTP/1.1 200\r\nContent-Length: 2\r\n\r\nok", wantStatus: 200, wantBody: "ok"},
+		{response: "HTTP/1.1 200\r\nContent-Length: 2\r\n\r\nok", wantStatus: 200, wantBody: "ok"}, // no reason phrase
 		{
+			// With both headers, the chunks count.
 			response: "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n\r\n" +
 				"2\r\nok\r\n0\r\n\r\n",
 			wantStatus: 200,
@@ -407,7 +410,7 @@ func TestUnusualUpstreamResponses(t *testing.T) {
 
 	for i, tt := range tests {
 		t.Run(testutil.CaseName(tt.response), func(t *testing.T) {
-			for range 2 { // the gateway keeps the connection to the client open
+			for range 2 { // twice: the first response must not spoil the connections for the next request
 				req, _ := http.NewRequestWithContext(t.Context(), "GET", gateway.URL(fmt.Sprint("/", i)), nil)
 				resp, err := client.RoundTrip(req)
 				if err != nil {

@@ -147,8 +147,9 @@ func countGoroutines(functions ...string) int {
 	return n
 }
 
-// checkBusyFunctions fails if one of the functions has been renamed. The others handle connections that this
-// test cannot keep open.
+// checkBusyFunctions makes sure that a count of zero [busyFunctions] means something. It keeps a connection and a
+// request open, and fails unless it finds three of them in the stacks, as it would after a renaming. The other two
+// handle connections that this test cannot keep open.
 func checkBusyFunctions(t *testing.T, client mixedClient) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -189,6 +190,7 @@ func TestFaultsLeakNothing(t *testing.T) {
 	defer upstream.Close()
 	gateway := startGateway(t, upstream.URL)
 
+	// The client may keep more idle connections than it has workers, so it reuses them.
 	client := mixedClient{addr: gateway.Addr, transport: &http.Transport{MaxIdleConnsPerHost: 32}}
 	checkBusyFunctions(t, client)
 
@@ -217,15 +219,17 @@ func TestFaultsLeakNothing(t *testing.T) {
 		m := gateway.Metrics()
 		return m.Sum("http_requests_in_flight") == 0 &&
 			m.Sum("gateway_connections_open") == 0 &&
-			m.Sum("gateway_websockets_active") == 0
+			m.Sum("gateway_websockets_active") == 0 // no request here is a WebSocket
 	})
 }
 
-// An idle connection needs at most 12 KiB. That includes the client, which is in the same process.
+// An idle connection needs at most 12 KiB, which is a budget and not a derived number. That includes the client, which
+// is in the same process.
 func TestIdleConnectionsAreCheap(t *testing.T) {
 	const limit = 12 << 10
 	upstream := httptest.NewServer(http.HandlerFunc(faultyUpstream))
 	defer upstream.Close()
+	// The gateway must keep all connections open, although they are idle and come from one address.
 	gateway := startGateway(t, upstream.URL, "idle_timeout_ms: 3600000", "max_connections_per_client: unlimited")
 
 	memory := func() int {
@@ -237,7 +241,7 @@ func TestIdleConnectionsAreCheap(t *testing.T) {
 		return int(m.HeapInuse + m.StackInuse)
 	}
 
-	r := bufio.NewReader(nil)
+	r := bufio.NewReader(nil) // shared, so that the client needs no buffer for each connection
 	get := func(conn net.Conn) {
 		t.Helper()
 		fmt.Fprintf(conn, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")

@@ -58,6 +58,7 @@ func (s *stack) testLimit(t *testing.T) {
 		t.Errorf("got the statuses %v, want %v", got, want)
 	}
 
+	// All three nodes have taken part.
 	for _, node := range s.nodesFor(t) {
 		testutil.Eventually(t, "nginx has sent requests to "+node.Addr, func() bool {
 			return node.Metrics().Sum("http_requests_total", `route="/limited"`) > 0
@@ -101,7 +102,7 @@ func (s *stack) testRedisStops(t *testing.T) {
 	}
 	for _, node := range s.nodesFor(t) {
 		testutil.Eventually(t, node.Addr+" limits without Redis", func() bool {
-			node.Get("/limited")
+			node.Get("/limited") // lets it notice the outage, and leaves the limit below unused
 			return node.Ready().Limits == "local"
 		})
 	}

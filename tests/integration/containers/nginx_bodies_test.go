@@ -45,9 +45,11 @@ func TestNginxStoresNoBody(t *testing.T) {
 		})
 	}
 
+	// Neither the method, the announced length nor the port may make nginx store a body. The lengths are arbitrary.
 	f("a small POST", balancer.addr, "POST / HTTP/1.1\nHost: a\nContent-Length: 100\n\nstart")
 	f("a GET", balancer.addr, "GET / HTTP/1.1\nHost: a\nContent-Length: 100\n\nstart")
 	f("a chunked GET", balancer.addr, "GET / HTTP/1.1\nHost: a\nTransfer-Encoding: chunked\n\n5\nstart\n")
+	// nginx chooses the way of a request by $http_transfer_encoding, which a name with an underscore sets too.
 	f("a huge POST with a look-alike header", balancer.addr,
 		"POST / HTTP/1.1\nHost: a\nContent-Length: 9000000000\nTransfer_Encoding: x 1\n\nstart")
 	f("a POST to the admin port", balancer.adminAddr, "POST / HTTP/1.1\nHost: a\nContent-Length: 4000000\n\nstart")
@@ -70,7 +72,8 @@ func TestNginxStoresNoBody(t *testing.T) {
 	})
 }
 
-// Over HTTP/2, nginx cannot tell that a GET has a body unless it has a Content-Length, so such a GET uses the pool.
+// Over HTTP/2, nginx cannot tell that a GET has a body unless it has a Content-Length, so such a GET uses the pool of
+// kept-alive connections, which is meant for requests without one. The body must still arrive whole.
 func TestNginxPassesAnUnannouncedBody(t *testing.T) {
 	t.Parallel()
 	balancer := newNginx(t, local)
@@ -80,7 +83,7 @@ func TestNginxPassesAnUnannouncedBody(t *testing.T) {
 	}))
 	balancer.start(withLongTimeouts()...)
 
-	for _, size := range []int{100, 1 << 20} {
+	for _, size := range []int{100, 1 << 20} { // below and far above the size of nginx's buffers
 		r := request{method: "GET", body: strings.Repeat("x", size), isChunked: true, isHTTP2: true}
 
 		resp, received := r.send(t, stranger, balancer.url)
@@ -123,7 +126,7 @@ func TestNginxNeverCutsAnUnannouncedBody(t *testing.T) {
 		}
 	}
 	testutil.Eventually(t, "nginx is forwarding the requests", func() bool { return arrived.Load() > 0 })
-	balancer.resolveTo(local)
+	balancer.resolveTo(local) // while other requests still wait for the removed gateway
 	requests.Wait()
 }
 

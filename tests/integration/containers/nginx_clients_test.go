@@ -48,7 +48,8 @@ func (n *nginx) startGateway(handler http.HandlerFunc) *harness.Node {
 	}.YAML())
 }
 
-// A test in internal/header compares the names in the include file with the gateway's table.
+// No header that nginx sets or removes reaches the upstream with the value of a client. X-Kept shows that other headers
+// do. A test in internal/header compares the names in the include file with the gateway's table.
 func TestNginxRemovesForgedHeaders(t *testing.T) {
 	t.Parallel()
 	balancer := newNginx(t, local)
@@ -153,6 +154,7 @@ func TestOnlyTrustedProxiesNameTheClientAndTheScheme(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			headers := []string{"X-Forwarded-For", test.forwardedFor, "X-Forwarded-Proto", test.forwardedProto}
+			// The upstream also prints the port, which is not compared.
 			want := fmt.Sprintf("[%s] [%s]", test.wantClient, test.wantScheme)
 
 			for _, r := range requestsOfEachKind() {
@@ -191,6 +193,7 @@ func TestNginxLimitsUnfinishedRequestsPerClient(t *testing.T) {
 		_, _ = fmt.Fprintf(conn, unfinished, client)
 		testutil.Eventually(t, "the request reaches the gateway", func() bool { return arrived.Load() > before })
 	}
+	// One request of each way through nginx: the GET uses the pool of connections, and the POST does not.
 	expectStatus := func(client string, want int) {
 		t.Helper()
 		for _, r := range []request{{method: "GET"}, {method: "POST", body: "x", isChunked: true}} {
@@ -204,7 +207,7 @@ func TestNginxLimitsUnfinishedRequestsPerClient(t *testing.T) {
 	beginUpload(stranger, "203.0.113.9")
 	beginUpload(proxy, stranger)
 	expectStatus(stranger, http.StatusTooManyRequests)
-	expectStatus("203.0.113.7", http.StatusOK)
+	expectStatus("203.0.113.7", http.StatusOK) // another client is still served
 
 	// Many addresses together reach the limit of 4 for all.
 	beginUpload(proxy, "203.0.113.1")
@@ -222,6 +225,7 @@ func TestNginxKeepsNoRefusedStreams(t *testing.T) {
 		path    string
 		changes []string // to nginx's files
 	}{
+		// The first request hangs, so the second is one too many. A GET uses the pool of connections, a POST does not.
 		{name: "too many in the pool", method: "GET", path: "/", changes: oneRequestPerClient},
 		{name: "too many outside the pool", method: "POST", path: "/", changes: oneRequestPerClient},
 		{
@@ -245,7 +249,7 @@ func TestNginxKeepsNoRefusedStreams(t *testing.T) {
 
 			// nginx itself refuses or redirects at least the second request. It must reset that stream, and send no
 			// response.
-			const firstStream, secondStream = 1, 3
+			const firstStream, secondStream = 1, 3 // the streams of a client have odd IDs
 			framer := dialHTTP2WithoutWindow(t, balancer.addr)
 			writeRequest(framer, firstStream, test.method, test.path)
 			writeRequest(framer, secondStream, test.method, test.path)
@@ -302,7 +306,8 @@ func TestNginxAnswersTheHealthCheckOfHAProxy(t *testing.T) {
 		t.Errorf("got status %d, want 200: %s", resp.Status, resp.Body)
 	}
 
-	// An upstream repeats the host in its redirects, so that must not be an internal address.
+	// An upstream repeats the host in its redirects, so that must not be an internal address. Without a Host, nginx
+	// sends its server_name.
 	if resp := harness.RequestRaw(t, balancer.addr, "GET /login HTTP/1.0\r\n\r\n"); resp.Body != "localhost" {
 		t.Errorf("the upstream sees the host %q, want localhost", resp.Body)
 	}
@@ -352,8 +357,8 @@ func TestNginxRedirectsAllButHealthChecks(t *testing.T) {
 	f("/health", http.StatusOK)
 	f("/ready?from=balancer", http.StatusOK)
 	f("/health/records", http.StatusPermanentRedirect)
-	f("/api/..%2Fhealth", http.StatusPermanentRedirect) // nginx normalizes this to /health
-	f("/.well-known/acme-challenge/unknown_token-1", http.StatusNotFound)
+	f("/api/..%2Fhealth", http.StatusPermanentRedirect)                   // nginx normalizes this to /health
+	f("/.well-known/acme-challenge/unknown_token-1", http.StatusNotFound) // not redirected: nginx looks for the file
 	f("/.well-known/acme-challenge/../../api", http.StatusPermanentRedirect)
 }
 
@@ -378,7 +383,7 @@ func TestNginxSendsStreamsOverHTTP2(t *testing.T) {
 	f("application/grpc", "HTTP/2.0")
 	f("application/grpc+proto", "HTTP/2.0")
 	f("application/connect+json", "HTTP/2.0")
-	f("application/grpc-web", "HTTP/1.1")
+	f("application/grpc-web", "HTTP/1.1") // has no bidirectional streams
 }
 
 func TestNginxRefusesBadVariables(t *testing.T) {
@@ -393,9 +398,9 @@ func TestNginxRefusesBadVariables(t *testing.T) {
 		}
 	}
 
-	f("TRUSTED_PROXIES", "0.0.0.0/0") // would trust everybody
-	f("TRUSTED_PROXIES", "proxy.example.com")
-	f("HTTPS_PORT", "on")
+	f("TRUSTED_PROXIES", "0.0.0.0/0")         // would trust everybody
+	f("TRUSTED_PROXIES", "proxy.example.com") // not an address
+	f("HTTPS_PORT", "on")                     // not a number
 }
 
 // The same requests go to a gateway directly and through nginx. docs/operate/compose.md lists what may differ.
@@ -404,12 +409,14 @@ func TestNginxPassesWhatAGatewayPasses(t *testing.T) {
 	balancer := newNginx(t, local)
 	gateway := balancer.startGateway(func(w http.ResponseWriter, r *http.Request) {
 		size, _ := io.Copy(io.Discard, r.Body)
+		// The query names more response headers.
 		for name, values := range r.URL.Query() {
 			w.Header()[name] = values
 		}
 		for i := range 15 { // a login, with the largest cookies that a browser stores; nginx has 64 KiB for them
 			w.Header().Add("Set-Cookie", fmt.Sprintf("part%d=%s", i, strings.Repeat("x", 4000)))
 		}
+		// nginx would replace Date and Server, and drop trailers, by default.
 		w.Header().Set("Date", "Mon, 02 Jan 2006 15:04:05 GMT")
 		w.Header().Set("Server", "shop")
 		w.Header().Set("Trailer", "X-Checksum")
@@ -430,6 +437,7 @@ func TestNginxPassesWhatAGatewayPasses(t *testing.T) {
 			// result describes the response. Its body describes the request that the upstream has received.
 			result := func(addr string) string {
 				resp, body := r.send(t, stranger, "http://"+addr+target, append(headers, "X-Request-Id", "same")...)
+				// The cookies are compared by their length. Connection and Trailer describe only one hop.
 				cookies := len(strings.Join(resp.Header.Values("Set-Cookie"), ""))
 				for _, name := range []string{"Set-Cookie", "Connection", "Trailer"} {
 					resp.Header.Del(name)
@@ -443,11 +451,12 @@ func TestNginxPassesWhatAGatewayPasses(t *testing.T) {
 		}
 	}
 
-	f("/", "api_key", "secret", "Te", "trailers")
+	f("/", "api_key", "secret", "Te", "trailers")      // by default, nginx drops names with an underscore
 	f("/", "Cookie", "a="+strings.Repeat("x", 15_000)) // nearly the 16 KiB that both accept
 	f("/", "Range", "bytes=0-1", "If-None-Match", `"1"`, "If-Modified-Since", "Mon, 02 Jan 2006 15:04:05 GMT")
-	f("/a%2Fb//c;d/%C3%A4?e=%26&e=+")
-	f("/?Location=http://pool/a&Refresh=1%3B+url=http://pool/a")
+	f("/a%2Fb//c;d/%C3%A4?e=%26&e=+")                            // must not be normalized
+	f("/?Location=http://pool/a&Refresh=1%3B+url=http://pool/a") // by default, nginx rewrites the name of its upstream
+	// By default, nginx obeys and removes these response headers.
 	f("/?X-Accel-Buffering=no&X-Accel-Redirect=/other&X-Accel-Limit-Rate=1&X-Accel-Expires=1&X-Accel-Charset=koi8-r")
-	f("/nginx-health")
+	f("/nginx-health") // only the admin port answers this itself
 }

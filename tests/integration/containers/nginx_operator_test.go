@@ -81,6 +81,7 @@ func TestNginxAddsAnOperatorsHeadersToItsOwn(t *testing.T) {
 			t.Errorf("%s: the gateway receives %s, want the operator's X-Tenant", r.name, received)
 		}
 
+		// nginx's own rules still hold in both locations: it names the client, and removes X-Original-Url.
 		for _, path := range []string{"/", "/own"} {
 			_, received := r.send(t, stranger, balancer.url+path, "X-Original-Url", "forged")
 			if !strings.Contains(received, "X-Forwarded-For:["+stranger+"]") || strings.Contains(received, "forged") {
@@ -95,6 +96,7 @@ func TestNginxRedirectsWhateverAnOperatorAdds(t *testing.T) {
 	t.Parallel()
 	balancer := newNginx(t, local)
 	balancer.serve(local, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	// The rule allows the POST below. nginx skips an `if` in a location for the methods that limit_except restricts.
 	ruleForWrites := withEdit("limit_except GET { allow " + stranger + "; deny all; }")
 	balancer.start(slices.Concat(withLongTimeouts(), withRedirects(), withOwnLocation(), ruleForWrites)...)
 
@@ -124,7 +126,8 @@ func TestClientsCannotLockTheOperatorOut(t *testing.T) {
 			wantHealth: http.StatusOK,
 		},
 		{
-			name:    "clients have all connections",
+			name: "clients have all connections",
+			// The long timeout keeps the unfinished headers from being closed.
 			changes: []string{"_connections 26624;", "_connections 16;", "header_timeout 5s;", "header_timeout 1h;"},
 			attack:  "GET / HTTP/1.1\r\nHost: ",
 
@@ -148,7 +151,7 @@ func TestClientsCannotLockTheOperatorOut(t *testing.T) {
 			// Clients keep coming until nginx serves no other user.
 			user := harness.Client{Timeout: testutil.Timeout, Transport: &http.Transport{DisableKeepAlives: true}}
 			testutil.Eventually(t, "nginx is full", func() bool {
-				for range 4 {
+				for range 4 { // an arbitrary number of clients for each round
 					conn := testutil.Must(net.Dial("tcp", balancer.addr))
 					t.Cleanup(func() { _ = conn.Close() })
 					_, _ = io.WriteString(conn, test.attack) // a full nginx closes the connection

@@ -38,7 +38,8 @@ func withSlowConnects() []string {
 	}
 }
 
-// A GET or HEAD without a body uses the pool of kept-alive connections. Each other request gets a new connection.
+// A GET or HEAD without a body uses the pool of kept-alive connections. So three of them, from three connections of a
+// client, reach the gateway on one.
 func TestNginxKeepsItsConnectionsForReads(t *testing.T) {
 	t.Parallel()
 	balancer := newNginx(t, local)
@@ -57,12 +58,13 @@ func TestNginxKeepsItsConnectionsForReads(t *testing.T) {
 		connections[resp.Header.Get("X-Connection")] = true
 	}
 
-	if len(connections) != 1 || connections[""] {
+	if len(connections) != 1 || connections[""] { // "": no gateway has responded
 		t.Errorf("the requests have arrived on the connections %v, want one", connections)
 	}
 }
 
 // While requests wait for a connection to a removed gateway, DNS drops its address. A plain pool then gives them up.
+// Here each must arrive once, also if only one gateway is left, for which nginx would not retry by default.
 func TestNginxLosesNoRequestWhenAddressesChange(t *testing.T) {
 	t.Parallel()
 	t.Run("one gateway is left", func(t *testing.T) { testRemovalOfAGateway(t, local) })
@@ -118,7 +120,8 @@ func testRemovalOfAGateway(t *testing.T, remaining ...string) {
 	}
 }
 
-// A gateway may have run a request to which it has not responded.
+// A gateway may have run a request to which it has not responded. Both gateways abort each POST, so a repetition on
+// either would be counted.
 func TestNginxNeverRepeatsAPost(t *testing.T) {
 	t.Parallel()
 	balancer := newNginx(t, local, "127.0.0.2")
@@ -183,7 +186,8 @@ func TestStrangerCannotMoveTrafficToOneGateway(t *testing.T) {
 func TestNginxSkipsRemovedGatewayQuickly(t *testing.T) {
 	t.Parallel()
 
-	// The setting says how long a request waits. A clock would also measure how busy the machine is.
+	// The setting says how long a request waits, so the test reads it. A clock would also measure how busy the machine
+	// is.
 	for _, path := range []string{"deploy/nginx/default.conf", "deploy/nginx/admin.main"} {
 		file := string(testutil.Must(os.ReadFile(harness.Path(path))))
 		if strings.Count(file, "_connect_timeout 100ms;") != strings.Count(file, "_connect_timeout ") {
@@ -198,7 +202,7 @@ func TestNginxSkipsRemovedGatewayQuickly(t *testing.T) {
 
 	// nginx picks the first address at random. With its default connect timeout of 60 s, it would not try a second one,
 	// because it stops trying after 5 s.
-	for range 8 {
+	for range 8 { // so that some try the removed gateway first
 		for _, r := range requestsOfEachKind() {
 			if resp, _ := r.send(t, local, balancer.url); resp.StatusCode != http.StatusOK {
 				t.Fatalf("%s: got status %d, want 200 from the next gateway", r.name, resp.StatusCode)

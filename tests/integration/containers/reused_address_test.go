@@ -33,6 +33,7 @@ func TestStoppedContainersAddressLeadsNowhere(t *testing.T) {
 	s := newStack(t)
 	echoImage := buildImage(t, "echo")
 	redisImage := harness.ComposeImage("redis")
+	// So that the gateway could write to it.
 	redisCommand := testcontainers.WithCmd("redis-server", "--protected-mode", "no")
 
 	web := s.start("web", echoImage)
@@ -47,9 +48,10 @@ func TestStoppedContainersAddressLeadsNowhere(t *testing.T) {
 	// No request is sent until the new owners run, so no failed request tells the gateway that web has stopped.
 	s.replace(web, "billing", echoImage)
 	stranger := s.replace(s.redis, "other-redis", redisImage, redisCommand)
-	time.Sleep(10 * time.Second) // the gateway looks up names every 5 s
+	time.Sleep(10 * time.Second) // the gateway looks up names every 5 s; the rest is slack
 
-	// From now on, neither new owner may get a request.
+	// From now on, neither new owner may get a request. billing would respond with 200, and the other Redis would get
+	// the key of /limited. The number of rounds is arbitrary.
 	redisCLI(t, stranger, "flushall")
 	for range 30 {
 		for _, path := range []string{"/public", "/guarded"} {

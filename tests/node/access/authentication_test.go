@@ -79,7 +79,7 @@ func TestCredentials(t *testing.T) {
 	passes("/users/1", "key:billing", "Authorization", "Bearer the-key")
 	passes("/users/1", "key:billing", "Authorization", "Bearer the-key", "X-API-Key", "the-key")
 	fails("/users/1", 401, "X-API-Key", "another")
-	fails("/users/1", 401, "X_API_Key", "the-key")
+	fails("/users/1", 401, "X_API_Key", "the-key") // not the name of the header, so there are no credentials
 
 	// Ambiguous credentials are a bad request.
 	fails("/users/1", 400, "Authorization", "Bearer the-key", "X-API-Key", "another")
@@ -91,8 +91,9 @@ func TestCredentials(t *testing.T) {
 
 	// With auth_optional, credentials may be missing, but not wrong.
 	passes("/maybe/1", anonymous)
-	passes("/maybe/1", anonymous, "Authorization", "Bearer-Like x.y.z")
+	passes("/maybe/1", anonymous, "Authorization", "Bearer-Like x.y.z") // another scheme, so no credentials
 	passes("/maybe/1", "alice", "Authorization", "Bearer "+token)
+	// Some upstreams accept other white space after the scheme, so the gateway must verify such a token too.
 	passes("/maybe/1", "alice", "Authorization", "Bearer\t"+token)
 	fails("/maybe/1", 401, "Authorization", "Bearer x.y.z")
 	fails("/maybe/1", 401, "Authorization", "Bearer\tx.y.z")
@@ -125,7 +126,8 @@ func TestMissingScopeIsExplainedAndLoggedWithTheUser(t *testing.T) {
 	}
 }
 
-// With forward_jwt: false the upstream receives the claims and no credentials. It never receives an API key.
+// With forward_jwt: false, the upstream of a route with authentication receives no credentials. It never receives an
+// API key of the gateway.
 func TestCredentialsAreNotForwarded(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, credentialRoutes)
@@ -168,7 +170,7 @@ func TestCredentialsAreNotForwarded(t *testing.T) {
 	f("/users/1", nothing, "Authorization", "Bearer the-key")
 	f("/maybe/1", nothing, "Authorization", "bearer  the-key")
 	f("/open/1", nothing, "Authorization", "Bearer the-key")
-	f("/open/1", nothing, "Authorization", "Basic YTpi", "Authorization", "Bearer the-key")
+	f("/open/1", nothing, "Authorization", "Basic YTpi", "Authorization", "Bearer the-key") // one key removes all lines
 	f("/open/1", forwarded{authorization: "Bearer a key of the upstream"},
 		"Authorization", "Bearer a key of the upstream")
 }
@@ -231,7 +233,7 @@ func TestIdentityHeaderTricks(t *testing.T) {
 	f("bare carriage return", 400, "X-Other: a\rX-User-ID: mallory")
 	f("NUL in the name", 400, "X-User-ID\x00: mallory")
 
-	// The gateway does not accept a token that the upstream would not get.
+	// The gateway does not accept a token that the upstream would not get: a header that Connection names is removed.
 	node.Get("/users/1", "Authorization", bearer, "Connection", "Authorization").CheckProblem(t, 401, "token-missing")
 }
 
@@ -253,6 +255,7 @@ routes: [{path: "/users/*", upstream: "${UPSTREAM}", auth_required: true}]
 
 func TestWeakSecretIsReported(t *testing.T) {
 	t.Parallel()
+	// The secret for development is public.
 	node, _ := nodetest.Start(t, "jwt: {secret: "+auth.DevSecret+"}\n"+nodetest.BasicRoutes)
 
 	nodetest.WaitForLog(t, node, "jwt.secret is weak")
@@ -273,13 +276,14 @@ func TestOwnResponsesHaveSecurityHeaders(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, nodetest.BasicRoutes)
 
+	// The gateway answers all of these itself: four built-in pages, a 404, and a 401.
 	for _, path := range []string{"/health", "/metrics", "/openapi.json", "/docs", "/nowhere", "/users/1"} {
 		if got := node.Get(path).Header.Get("X-Content-Type-Options"); got != "nosniff" {
 			t.Errorf("%s: X-Content-Type-Options is %q, want nosniff", path, got)
 		}
 	}
 
-	// The documentation page may only load its own scripts.
+	// The documentation page may only load its own scripts. A script-src would override default-src.
 	policy := node.Get("/docs").Header.Get("Content-Security-Policy")
 	scripts, _, _ := strings.Cut(policy[strings.Index(policy, "default-src"):], ";")
 	if scripts != "default-src 'self'" || strings.Contains(policy, "script-src") {

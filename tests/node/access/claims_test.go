@@ -42,6 +42,8 @@ routes:
 		})
 	}
 
+	// The user is user_prefix and account.id, and that claim gets the prefix wherever it is used. The name of the tier
+	// has a dot too, but the token has a claim with exactly that name.
 	received := receivedHeaders(t, node.Get("/admin", "Authorization", token("a", "user", "admin")))
 	nodetest.CheckHeaders(t, "a token", received, map[string]string{
 		"X-User-ID": "kc:7",

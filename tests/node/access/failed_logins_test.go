@@ -150,10 +150,12 @@ routes:
 		wantTimeout string   // at the upstream; empty: the header is removed
 	}{
 		{name: "valid", path: "/grpc", contentType: grpcWeb, timeouts: []string{"1H"}, wantTimeout: "1H"},
+		// The gateway enforces only a single, valid, positive timeout. "m" is milliseconds.
 		{name: "zero", path: "/grpc", contentType: grpcWeb, timeouts: []string{"0m"}},
 		{name: "with a sign", path: "/grpc", contentType: grpcWeb, timeouts: []string{"+80m"}},
 		{name: "after an invalid one", path: "/grpc", contentType: grpcWeb, timeouts: []string{"x", "80m"}},
 		{name: "two valid ones", path: "/grpc", contentType: grpcWeb, timeouts: []string{"1H", "80m"}},
+		// These are no gRPC calls for the gateway: native gRPC needs HTTP/2, and /http does not serve gRPC.
 		{name: "gRPC from an HTTP1 client", path: "/grpc", contentType: "application/grpc", timeouts: []string{"80m"}},
 		{name: "to an HTTP1 upstream", path: "/http", contentType: grpcWeb, timeouts: []string{"80m"}},
 	}
@@ -278,6 +280,7 @@ routes:
 			upstream.Handle(test.upstream)
 
 			test.attempt(t, node)
+			// The log line says that the request has ended, and so has been counted.
 			line := nodetest.WaitForLog(t, node, `"path":"/login"`)
 
 			if got := nodetest.LimitOf(t, node, "login", "127.0.0.1").Used; got != test.wantFailures {
@@ -299,7 +302,8 @@ routes:
 	node, upstream := nodetest.Start(t, routes)
 	upstream.Handle(respondWith(http.StatusUnauthorized))
 
-	// Four failures before the reload and one after it use up the limit.
+	// Four failures before the reload and one after it use up the limit. Without X-Name, they count for the address.
+	// The section log only makes the file differ.
 	for range 4 {
 		node.Get("/login", "Authorization", wrongPassword)
 	}
@@ -307,6 +311,7 @@ routes:
 	lastAttemptAt := time.Now()
 	node.Get("/login", "Authorization", wrongPassword)
 
+	// The lockout of block_s began at the fifth attempt, so at most the time since then is missing.
 	retryAfter, _ := strconv.Atoi(node.Get("/login").Header.Get("Retry-After")) // 0 if it is missing
 	elapsed := int(time.Since(lastAttemptAt).Seconds())
 	if retryAfter < 3000-elapsed || retryAfter > 3000 {
@@ -358,7 +363,7 @@ routes:
     rate_limit: {key_by: ip, rate: 2, per: hour, cost_from: "status:401,403", block_s: 900}
 `)
 
-	for range 5 {
+	for range 5 { // more than the two failures of the limit
 		resp := harness.Request(t, "POST", node.URL("/login"), "password=wrong", "Sec-Fetch-Site", "cross-site")
 		resp.CheckStatus(t, "a login from another site", 403)
 	}
@@ -390,6 +395,7 @@ routes:
 		})
 	}
 
+	// The limit allows one failure, so a 429 shows that the first attempt has counted.
 	f("a second header", "GET /login HTTP/1.1\r\nHost: a\r\nAuthorization:\r\nAuthorization: "+wrongPassword+"\r\n\r\n")
 	f("the body of a GET request", "GET /login HTTP/1.1\r\nHost: a\r\nContent-Length: 14\r\n\r\npassword=wrong")
 }
@@ -454,7 +460,7 @@ routes:
       block_s: 900
 `)
 
-	for user, attempts := range map[string]int{"ann": 2, "bob": 8} {
+	for user, attempts := range map[string]int{"ann": 2, "bob": 8} { // below and above the rate of 5
 		t.Run(user, func(t *testing.T) {
 			node := node.For(t)
 			token := nodetest.TokenWith(t, map[string]any{"sub": user, "attempts": attempts})
@@ -498,6 +504,7 @@ routes:
 			}
 			get() // uses up the limit
 
+			// Each request uses the limit up again, so the order does not matter.
 			for key, want := range map[string]int{
 				client:                 reachesUpstream,
 				"2001:DB8:0:1:0:0:0:8": reachesUpstream,

@@ -41,6 +41,7 @@ api_keys:
 	keeps(foreign, "X-API-Key", "Token "+foreign)
 	keeps(foreign, "X-API-Key", foreign, "Authorization", "Bearer "+own)
 
+	// A key of the gateway is removed however it is wrapped, and under each spelling of the header.
 	removes(own, "X-API-Key", own)
 	removes(own, "X-API-Key", `"`+own+`"`)
 	removes(own, "X-API-Key", "a,\t"+own+";")
@@ -56,7 +57,7 @@ api_keys:
 	generated := apikeys.Generate()
 	removes(generated, "X-API-Key", generated)
 
-	// This key becomes valid as soon as somebody corrects its name.
+	// The node ignores an entry with an invalid name. But its key becomes valid as soon as somebody corrects that.
 	invalidEntry := `  - {name: "not a name", hash: "` + nodetest.KeyHash("ignored-key") + `"}`
 	nodetest.Reload(t, node, nodetest.ConfigFile(config+invalidEntry))
 	removes("ignored-key", "X-API-Key", "ignored-key")

@@ -44,11 +44,13 @@ routes: [{path: "/*", respond: {}}, {path: ` + path + `, respond: {}}]
 		return calls.Load()
 	}
 
+	// At most 32 of the 50 answers are left. More can miss, because the second pass evicts too.
 	if got := missesOfSecondPass(50); got < 50-capacity {
 		t.Errorf("50 URLs had %d misses, want at least %d for the evicted answers", got, 50-capacity)
 	}
 
-	// The answers from before a reload leave all the room to the new ones. Otherwise, 30 would not fit.
+	// The answers from before a reload leave all the room to the new ones. Otherwise, 30 would not fit. The path only
+	// makes the file differ.
 	nodetest.Reload(t, gateway, configWith("/new"))
 	if got := missesOfSecondPass(30); got != 0 {
 		t.Errorf("30 URLs had %d misses, want none", got)

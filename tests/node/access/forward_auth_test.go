@@ -72,6 +72,8 @@ routes:
 	})
 
 	t.Run("the service names the user and the plan", func(t *testing.T) {
+		// The client forges a header that the service sets, one that it does not set, and a look-alike. X-Question is
+		// the service's own method and URL, and then the client's method, scheme, host, URL and address.
 		resp := node.For(t).Get("/private/1?x=y", "Cookie", "session=alice",
 			"X-User", "mallory", "X-Missing", "mallory", "X_User", "mallory")
 
@@ -127,7 +129,8 @@ routes:
 		return c.Next()
 	}})
 
-	// The upstream responds with the header that echo names.
+	// The upstream responds with the header that echo names. The limits count by the parameter project and the cookie
+	// team, so only the first value of each may be left.
 	for _, url := range []string{"/service?echo=X-Seen", "/middleware?echo=X-Read"} {
 		got := node.Get(url+"&project=other&project=own", "Cookie", "team=other; team=own").Body
 		if want := url + "&project=other team=other"; got != want {
@@ -163,7 +166,7 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}", auth_optional: true}]
 		nodetest.CheckHeaders(t, name, receivedHeaders(t, resp), map[string]string{
 			"X-Seen-By-Service": wantUser,
 			"X-User-ID":         wantUser,
-			"X-Login":           "",
+			"X-Login":           "", // the service sets neither, and the forged ones are removed
 			"X-Team":            "",
 		})
 	}
@@ -188,6 +191,7 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 	const cookies = `session={"u":"alice"}; a="b"`
 
 	for _, target := range []string{
+		// All three are spellings of /private/admin?a=/b.
 		"/private/%61dmin?a=/b",
 		"/private/admin?a=/b#/x.css", // could pass for a public style sheet
 		"http://x/private/admin?a=/b",
@@ -227,12 +231,14 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, 
 		statuses[node.Get("/private/1", "Authorization", nodetest.BasicAuth("a", "wrong")).Status]++
 	}
 
+	// 10 is the limit. The lower bound is slack: it only says that not all were refused.
 	if statuses[401] == 0 || statuses[429] == 0 || statuses[401] > 10 {
 		t.Errorf("20 attempts with a limit of 10: got the statuses %v, want 1 to 10 times 401, and then 429", statuses)
 	}
 }
 
-// Whatever the service does, it costs at most its timeout, and the request is denied.
+// Whatever the service does wrong, the request is denied with a 503. If the service never finishes, timeout_ms ends the
+// call.
 func TestForwardAuthFailures(t *testing.T) {
 	t.Parallel()
 	f := func(name string, handler http.HandlerFunc) {
@@ -292,7 +298,7 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 // One request revalidates an expired answer. All others use the stale one, and do not wait.
 func TestForwardAuthRevalidatesAnswerOnce(t *testing.T) {
 	t.Parallel()
-	const clients = 1000
+	const clients = 1000 // arbitrary
 	var calls atomic.Int32
 	othersAreServed := make(chan struct{})
 	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, _ *http.Request) {
@@ -310,7 +316,7 @@ forward_auth: {url: "` + service + `", ttl_s: 60, timeout_ms: 60000}
 routes: [{path: "/private/*", respond: {status: 200}}]
 `}.YAML(), clock.Now)
 
-	for range 3 {
+	for range 3 { // the first fetches the answer, and the others use it
 		node.Get("/private/1").CheckStatus(t, "with a fresh answer", 200)
 		if got := calls.Load(); got != 1 {
 			t.Fatalf("the service got %d calls while the answer is fresh, want 1", got)
@@ -357,7 +363,7 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 	node.Get("/private/1").CheckStatus(t, "an answer of 5 minutes ago", 200)
 	node.Get("/private/2").CheckStatus(t, "a path without an answer", 503)
 
-	clock.Advance(6 * time.Minute)
+	clock.Advance(6 * time.Minute) // now past ttl_s and the 10 minutes of stale_if_error_s
 	node.Get("/private/1").CheckStatus(t, "an answer of 11 minutes ago", 503)
 }
 
@@ -389,6 +395,7 @@ routes:
 		"X-Forwarded-Host": "public.example",
 	})
 
+	// For the same host, the proxy's value stays, with its port.
 	resp = get("Host: public.example\r\nX-Forwarded-Host: public.example:8443")
 	nodetest.CheckHeaders(t, "a port", receivedHeaders(t, resp), map[string]string{
 		"X-Forwarded-Host": "public.example:8443",

@@ -30,13 +30,15 @@ func TestCopyOfHashedNameGetsNobodyElseBlocked(t *testing.T) {
 	const victim = "Ann\u00a0Lee"
 	_, copied := send("victim", victim)
 
-	// If the attacker were served, the lists of usage would show the copied name, with a button to block it.
+	// The gateway refuses a name that looks like such a hash. If the attacker were served, the lists of usage would
+	// show the copied name, with a button to block it.
 	status, attacker := send("attacker", copied)
 	if status != http.StatusForbidden {
 		t.Errorf("the attacker gets %d, want 403", status)
 	}
 
-	// The operator blocks the name that the log shows for the attacker.
+	// The operator blocks the name that the log shows for the attacker. It is hashed again, so it is not that of the
+	// victim.
 	block, _ := json.Marshal(map[string]any{"user": attacker, "for_s": 3600})
 	if resp := node.AdminRequest("POST", "/blocks", string(block)); resp.Status >= 300 {
 		t.Fatalf("cannot block the attacker: %d %s", resp.Status, resp.Body)

@@ -57,6 +57,7 @@ routes:
 		})
 	}
 
+	// With ?large, the response is streamed. A login counts in any letter case, and in a second header line too.
 	for _, path := range []string{"/http1", "/http1?large", "/http2", "/http2?large", "/cache", "/service"} {
 		f(path, "Authorization", "NTLM alice")
 		f(path, "Authorization", "negotiate alice")
@@ -95,6 +96,7 @@ routes:
 	for _, route := range []string{"/default/", "/stale/"} {
 		f(route+"express?cache-control=public,max-age=0", "Cookie", "session=alice")
 		f(route+"careful?cache-control=max-age=60,must-revalidate", "Cookie", "session=alice")
+		// The gateway does not know that X-Access is a credential, and the response has no Cache-Control.
 		f(route+"unknown-credential", "X-Access", "alice")
 	}
 }

@@ -74,7 +74,9 @@ func TestRollingRestartWhileIdentityProviderIsDown(t *testing.T) {
 		testutil.Eventually(t, "the node is ready", func() bool { return node.Get("/ready").Status == http.StatusOK })
 		return node
 	}
-	ports := testutil.Ports(t, 4) // each node keeps contacting the one that it has replaced
+	// The first node and three replacements need a gossip port each, because each keeps contacting the one that it has
+	// replaced.
+	ports := testutil.Ports(t, 4)
 
 	running := startReadyNode(ports[0], "")
 	running.Get("/users/1", "Authorization", bearer).CheckStatus(t, "the first node", 200)
@@ -96,6 +98,7 @@ func TestIdentityProviderIsDownForAllNodes(t *testing.T) {
 	provider := startIdentityProvider(t)
 	provider.Stop()
 
+	// The node gossips, but has no peer that could give it the keys.
 	node, _ := nodetest.Start(t, issuerConfig(provider)+`cluster: {bind: "127.0.0.1:0"}`)
 
 	if resp := node.Get("/ready"); resp.Status != 503 || resp.Body != `{"status":"starting"}` {

@@ -88,6 +88,7 @@ func TestExampleConfigurationAcceptsASecondSecret(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// The other variables only fit the example to a test: free ports, no delay, and a running upstream.
 	node := harness.Start(t, string(example), "JWT_SECRET="+oldSecret, "JWT_SECOND_SECRET="+newSecret,
 		"GATEWAY_HOST=127.0.0.1", "PORT=0", "ADMIN_PORT=0", "DRAIN_DELAY_MS=0",
 		"USERS_UPSTREAM="+harness.StartUpstream(t).URL)
@@ -104,6 +105,7 @@ func TestExampleConfigurationAcceptsASecondSecret(t *testing.T) {
 // Both alphabets of base64 are accepted. The decoded bytes sign the tokens, and not the text.
 func TestBase64SecretsAreDecoded(t *testing.T) {
 	t.Parallel()
+	// 32 bytes each, whose encodings have the characters in which the alphabets differ: "+" and "/", and "_".
 	first := strings.Repeat("\xfb\xff", 16)
 	second := strings.Repeat("\x00\xff", 16)
 	encoded := base64.StdEncoding.EncodeToString([]byte(first))

@@ -55,6 +55,7 @@ func TestAPIKeyLocations(t *testing.T) {
 				"X-User-ID":     want.user,
 				"Authorization": want.authorization,
 			})
+			// The body echoes the whole request, and all keys begin like this.
 			if strings.Contains(resp.Body, "key-of") {
 				t.Errorf("the upstream got a key: %s", resp.Body)
 			}
@@ -70,6 +71,7 @@ func TestAPIKeyLocations(t *testing.T) {
 	passes(forwarded{user: "key:bob"}, "/any?k="+keyOfBob)
 	passes(forwarded{user: "key:ann"}, "/keys", "Authorization", "Bearer "+keyOfAnn)
 	passes(forwarded{user: "key:ann"}, "/keys", "Authorization", nodetest.BasicAuth("ann", keyOfAnn))
+	// This key looks like a JWT, but is recognized and removed in both headers.
 	passes(forwarded{user: "key:supa"}, "/keys", "apikey", keyOfSupa, "Authorization", "Bearer "+keyOfSupa)
 	passes(forwarded{}, "/public?k="+keyOfAnn, "apikey", keyOfAnn, "Authorization", nodetest.BasicAuth("ann", keyOfAnn))
 
@@ -81,7 +83,7 @@ func TestAPIKeyLocations(t *testing.T) {
 
 	fails(401, "/keys", "X-API-Key", keyOfAnn) // the default header is replaced
 	fails(401, "/keys?k=wrong")
-	fails(401, "/keys", "Authorization", nodetest.BasicAuth("bob", keyOfAnn))
+	fails(401, "/keys", "Authorization", nodetest.BasicAuth("bob", keyOfAnn)) // the user must be the key's name
 	fails(401, "/keys", "Authorization", nodetest.BasicAuth("", keyOfAnn))
 	fails(401, "/any", "apikey", keyOfAnn, "Authorization", "Bearer a.b.c") // this route also verifies JWTs
 
@@ -90,6 +92,7 @@ func TestAPIKeyLocations(t *testing.T) {
 	fails(400, "/keys", "apikey", keyOfAnn, "Authorization", "Bearer "+keyOfBob)
 	fails(400, "/keys", "apikey", keyOfAnn, "Authorization", nodetest.BasicAuth("bob", keyOfBob))
 
+	// With basic: true, a 401 offers Basic besides Bearer.
 	challenges := node.Get("/keys").Header.Values("Www-Authenticate")
 	if len(challenges) != 2 || !strings.HasPrefix(challenges[0], "Basic realm=") {
 		t.Errorf("got the challenges %q, want two, with Basic first", challenges)
@@ -102,7 +105,8 @@ func TestAPIKeyLocations(t *testing.T) {
 		}
 	}
 
-	// A limit of one request can count by the key in the query, without showing it.
+	// A limit of one request can count by the key in the query and in X-Client, and shows neither. The header stays the
+	// same, so only the query tells ann and bob apart.
 	node.Get("/limited?k="+keyOfAnn, "X-Client", keyOfAnn).CheckStatus(t, "ann's first request", 200)
 	node.Get("/limited?k="+keyOfBob, "X-Client", keyOfAnn).CheckStatus(t, "bob's first request", 200)
 	node.Get("/limited?k="+keyOfAnn, "X-Client", keyOfAnn).CheckStatus(t, "ann's second request", 429)
@@ -123,13 +127,14 @@ func TestForeignValuesStayInTheQuery(t *testing.T) {
 		}
 	}
 
+	// None of these is a key of the gateway, so the query stays as it is on each kind of route.
 	for _, query := range []string{"?action=rp&key=abc123&login=ann", "?Key=colour&key[0]=x&q=1", "?key="} {
 		f("/public"+query, "/public"+query)
 		f("/optional"+query, "/optional"+query)
 		f("/keys"+query, "/keys"+query, "X-API-Key", keyOfAnn)
 	}
 
-	// If one of the values is a real key, all of them are removed.
+	// If one of the values is a real key, all of them are removed, in any letter case of the name.
 	f("/public?key=a&q=1&Key="+keyOfAnn, "/public?q=1")
 
 	// A foreign value is no credential, so the response is stored.

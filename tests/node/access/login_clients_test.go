@@ -76,6 +76,7 @@ func TestParallelRequestsWithTheRightPasswordPassWithoutRedis(t *testing.T) {
 		})
 	}
 
+	// Ten open requests would have used up the limit if each were an attempt.
 	testutil.Eventually(t, "ten requests are open", func() bool { return upstream.Count() >= 10 })
 	release()
 	all.Wait()
@@ -121,6 +122,7 @@ func TestKnownCredentialsDoNotHideFailedAttempts(t *testing.T) {
 			for i := range 20 {
 				attempts.Go(func() { attempt(t, node, strconv.Itoa(i)) })
 			}
+			// The upstream has the two requests above, and three attempts.
 			testutil.Eventually(t, "three attempts have the permits", func() bool { return upstream.Count() >= 2+3 })
 
 			// A third successful request skips the queue, and gives the other attempts time to do so.
@@ -135,6 +137,7 @@ func TestKnownCredentialsDoNotHideFailedAttempts(t *testing.T) {
 		})
 	}
 
+	// Each case hides the guessed password in another place. The parameter "fails" makes the site respond with 401.
 	for _, method := range []string{"POST", "PUT", "GET"} {
 		f("body of "+method, func(t *testing.T, node *harness.Node, password string) {
 			harness.Request(t, method, node.URL("/slow?fails"), password, "Authorization", rightPassword)
@@ -158,6 +161,7 @@ func TestLoginLimitReportsTheRemainingAttempts(t *testing.T) {
 	node, _, _ := startBasicSite(t,
 		`{name: login, key_by: ip, rate: 2, per: hour, cost_from: "status:401,403", block_s: 900}`)
 
+	// r is what remains of the two failures, and the third attempt is rejected. The policy is 2 (q) in an hour (w).
 	for i, want := range []string{`"login";r=1;`, `"login";r=0;`, `"login";r=0;`} {
 		headers := node.Get("/", "Authorization", wrongPassword).Header
 
@@ -186,7 +190,8 @@ func TestShadowLoginLimitRejectsNobody(t *testing.T) {
 	}
 }
 
-// All requests come from one address, but each user has two failures of their own, and so have invalid tokens.
+// All requests come from one address, but each user has two failures of their own: the 403s of the upstream. Invalid
+// tokens have two more, which are the 401s of the gateway.
 func TestFailuresOfAUserAreCountedAfterAuthentication(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, `

@@ -108,7 +108,8 @@ func TestBackgroundFetchesAreBoundedAndLeaveRoomForOtherRoutes(t *testing.T) {
 		t.Errorf("the metric has %v postponed revalidations, want %v", postponed, want)
 	}
 
-	// A reload does not forget them, and the next route gets three of the remaining four.
+	// A reload does not forget them: /shop/ gets no more. The next route gets seven eighths of the remaining four,
+	// rounded down to three. The route /new only makes the file differ.
 	nodetest.Reload(t, site.Node, nodetest.ConfigFile(staleRoutes+"  - {path: /new, respond: {}}\n", inFlight))
 	site.readAll(t, "/shop/")
 	site.readAll(t, "/blog/")

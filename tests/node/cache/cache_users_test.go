@@ -106,12 +106,14 @@ routes:
 			want:   separate,
 		},
 		{
+			// Vary: Cookie names a credential too, and the claims are part of who the user is.
 			name:   "one user in two tenants",
 			vary:   "Cookie",
 			first:  bearer(ann),
 			second: bearer(annInOtherTenant),
 			want:   separate,
 		},
+		// With a header from forward_claims in Vary, only the verified value of that claim counts.
 		{name: "the user's header", vary: "X-User-ID", first: bearer(ann), second: bearer(colleague), want: separate},
 		{name: "two tenants", vary: "X-Tenant", first: bearer(ann), second: bearer(bob), want: separate},
 		{name: "two users of a tenant", vary: "X-Tenant", first: bearer(ann), second: bearer(colleague), want: shared},
@@ -130,7 +132,9 @@ routes:
 			second: []string{"X-Tenant", "tenant-a"},
 			want:   separate,
 		},
+		// Neither client is a user, because this cookie has no token.
 		{name: "visitors", vary: "Authorization", first: visitor, second: cookie("statistics=1"), want: shared},
+		// This Vary names no credential.
 		{name: "a page for all", vary: "Accept-Language", first: key(keyOfAnn), second: key(keyOfBob), want: shared},
 		{
 			name:   "users of an authorization service",
@@ -169,6 +173,7 @@ routes:
 
 					first := get(url, test.first...)
 					checkSharing(t, url+" for two clients", first, get(url, test.second...), test.want)
+					// The first response really is stored, and the second has not replaced it.
 					checkSharing(t, url+" for the first client again", first, get(url, test.first...), shared)
 				}
 			}
@@ -190,6 +195,7 @@ routes:
 		"pass": func(c fiber.Ctx) error { return c.Next() },
 		"read": func(c fiber.Ctx) error { _ = c.Cookies("session"); return c.Next() },
 	})
+	// "read" makes fasthttp parse the cookies, and its parser would drop the JSON ones.
 	sessions := []string{"session=ann", "session=bob", `session={"user":"ann"}`, `session={"user":"bob"}`}
 	token := userToken(t, "api-gateway", "ann", "")
 
@@ -233,6 +239,7 @@ routes:
 	checkMiss(t, "ann", getShop("/page", "ann"))
 	checkMiss(t, "bob", getShop("/page", "bob"))
 	checkHit(t, "ann again", getShop("/page", "ann"))
+	// A second line that names ann's shop does not get bob her page.
 	checkHit(t, "bob with a forged line", getShop("/page", "bob", "X-Shop", "shop of bob", "X-Shop", "shop of ann"))
 
 	// If the client sends the same value, the middleware changes nothing. Then the route's vary keeps the shops apart.
@@ -257,7 +264,7 @@ func TestCacheWithUsersOfMiddleware(t *testing.T) {
 		}})
 
 	// A page that is not public is not shared.
-	for _, name := range []string{"ann", "bob", ""} {
+	for _, name := range []string{"ann", "bob", ""} { // "" is a visitor
 		if got := node.Get("/me"+freshPage+"&echo=X-User-ID", "X-Name", name); got.Body != name {
 			t.Errorf("user %q got the page of %q", name, got.Body)
 		}
