@@ -95,7 +95,7 @@ func TestRequestsForAResponseThatCannotBeSharedCollapseOnlyOnce(t *testing.T) {
 		// Neither an ETag nor the permission to serve stale responses may make these shared.
 		{name: "private", headers: []string{"Cache-Control: private", `ETag: "a"`}},
 		{name: "no-cache", headers: []string{"Cache-Control: no-cache", `ETag: "a"`}},
-		{name: "no lifetime", headers: []string{"Cache-Control:"}, staleIfError: time.Hour},
+		{name: "no lifetime", headers: []string{"Cache-Control:"}, staleIfError: time.Hour}, // an empty header
 	}
 
 	for _, test := range tests {
@@ -107,7 +107,7 @@ func TestRequestsForAResponseThatCannotBeSharedCollapseOnlyOnce(t *testing.T) {
 				requests := delayUpstream(proxy, time.Second)
 
 				// In the first round, nine clients wait a second for the leader, and another for their own requests.
-				// In the second round, the cache knows better.
+				// In the second round, the cache remembers that the URL cannot be shared, so nobody waits.
 				for round, wantLast := range []time.Duration{2 * time.Second, time.Second} {
 					requests.Store(0)
 					clients := startMany(t, proxy, 10, "GET /")

@@ -160,10 +160,11 @@ func TestNewResponseIsAHitAfterTheUpstreamChangesItsVary(t *testing.T) {
 	}
 }
 
-// Comparing a list of more than 256 values with every variant would take milliseconds.
+// A request bypasses the cache if its headers, other than Cookie, have more than 256 commas. Comparing so many values
+// with every variant would take milliseconds.
 func TestLongListsBypassTheCache(t *testing.T) {
 	t.Parallel()
-	proxy := newStaleIfErrorGateway(respondOK("Cache-Control: public, max-age=60"))
+	proxy := newGateway(1*MiB, respondOK("Cache-Control: public, max-age=60"))
 	defer proxy.cache.Close()
 	f := func(header string, want cache.Outcome) {
 		t.Run(header, func(t *testing.T) {

@@ -16,7 +16,8 @@ import (
 )
 
 // machineCommands are shell functions that replace ssh and systemctl. A machine is the directory of a node. The
-// variables gw1, gw2 and gw3 hold these directories.
+// variables gw1, gw2 and gw3 hold these directories. gateway runs $PROGRAM, the test binary, and systemctl reloads a
+// node through its socket in the directory $sockets.
 const machineCommands = `
 gateway() { "$PROGRAM" "$@"; }
 systemctl() { RELOAD_SOCKET=$sockets/$name gateway reload; }

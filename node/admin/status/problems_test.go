@@ -199,8 +199,10 @@ func TestWhenARouteCountsAsFailing(t *testing.T) {
 	}
 }
 
-// A route fails with 499 if at least ten clients have given up within a minute, over a span of at least 30 s, and nine
-// have done so for each one that got an answer. The test in tests/system/status has these cases with real clients.
+// A route fails with 499 if two things hold. In some period that ends now and lasts at most a minute, at least ten
+// clients have given up over a span of at least 30 s, nine for each one that got an answer. And nine tenths of the
+// recent requests have failed; on a busy route, those are the last 5 s. The test in tests/system/status has these cases
+// with real clients.
 func TestRouteIsDegradedWhenClientsKeepGivingUp(t *testing.T) {
 	t.Parallel()
 	type phase struct {
@@ -242,6 +244,7 @@ func TestRouteIsDegradedWhenClientsKeepGivingUp(t *testing.T) {
 
 	f("all give up", degraded, healthy, hanging)
 	f("for less than 30 s", fine, healthy, phase{seconds: 30, givenUp: 10})
+	// Only 40 of the 50 requests of the last 5 s have failed.
 	f("and then are served", fine, hanging, phase{seconds: 1, served: 10})
 	// The first second of hanging has left the last minute, so the rest spans less than 30 s.
 	f("and then stay away", fine, hanging, phase{seconds: 30})
