@@ -411,7 +411,14 @@ func TestCachedTokenDoesNotAllocate(t *testing.T) {
 	credentials := bearer(token)
 
 	// AllocsPerRun first makes one call that it does not count. That call verifies the token and caches it.
-	if n := testing.AllocsPerRun(100, func() { _, _ = Policy{Verifier: verifier}.Authenticate(credentials) }); n > 0 {
-		t.Errorf("%g allocations per remembered token", n)
+	allocations := testing.AllocsPerRun(100, func() {
+		principal, err := Policy{Verifier: verifier}.Authenticate(credentials)
+		if err != nil || principal.User != "alice" {
+			t.Fatalf("got the user %q and the error %v, want alice", principal.User, err)
+		}
+	})
+
+	if allocations > 0 {
+		t.Errorf("got %g allocations per cached token, want 0", allocations)
 	}
 }

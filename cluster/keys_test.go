@@ -45,8 +45,10 @@ func TestKeysAreReplacedInRunningCluster(t *testing.T) {
 			broadcast(fmt.Sprintf("step %d.%d", step, i))
 		}
 	}
-	if got := counterValue(t, peers[0].metrics.rejected.WithLabelValues("key")); got != 0 {
-		t.Errorf("%v messages were rejected", got)
+	for i, peer := range peers {
+		if got := counterValue(t, peer.metrics.rejected.WithLabelValues("key")); got != 0 {
+			t.Errorf("node-%d rejected %v messages, want 0", i, got)
+		}
 	}
 
 	// Two newcomers try to join: one with testKey, the default of peerOptions, and one with the new key.

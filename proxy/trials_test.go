@@ -317,12 +317,14 @@ func TestOnlyBackendIsUsedAtOnceAfterARestart(t *testing.T) {
 		for range 100 {
 			_, _ = tryGet(t, route, "/")
 		}
+		checkBreaker(t, proxy, "open")
 
 		network.setStatus(backendA, 200)
 		time.Sleep(5 * time.Second) // until a probe is due
 		for range 100 {
 			_, _ = tryGet(t, route, "/")
 		}
+		checkBreaker(t, proxy, "closed")
 
 		// Refused connections have left no requests, so these are the second hundred: the probe, and 99 in slow start.
 		if got := len(network.received(backendA)); got != 100 {

@@ -250,6 +250,7 @@ func TestSampleRatioAppliesUnlessTheParentDecides(t *testing.T) {
 	t.Parallel()
 	const requests = 4000
 	const byRatio = requests / 4 // the sample ratio is 0.25
+	const noise = 200            // 7 standard deviations of 27
 	tracing := newSampledTracing(t, newCollector(t).URL, 0.25)
 
 	always := func(parent string) func() string { return func() string { return parent } }
@@ -258,19 +259,22 @@ func TestSampleRatioAppliesUnlessTheParentDecides(t *testing.T) {
 		trusted     bool
 		parent      func() string // the traceparent of the next request
 		wantSampled int
+		tolerance   int
 	}{
-		{name: "no parent", parent: always(""), wantSampled: byRatio},
-		{name: "trusted, no parent", trusted: true, parent: always(""), wantSampled: byRatio},
+		{name: "no parent", parent: always(""), wantSampled: byRatio, tolerance: noise},
+		{name: "trusted, no parent", trusted: true, parent: always(""), wantSampled: byRatio, tolerance: noise},
 		{
 			name:        "sampled parents with random IDs",
 			parent:      func() string { return "00-" + randomTraceID().String() + "-b7ad6b7169203331-01" },
 			wantSampled: byRatio,
+			tolerance:   noise,
 		},
 		{
 			// The gateway draws its own random number, so a caller gains nothing by choosing the ID.
 			name:        "a trace ID that the sampler of the SDK would always select",
 			parent:      always("00-00000000000000000000000000000001-b7ad6b7169203331-01"),
 			wantSampled: byRatio,
+			tolerance:   noise,
 		},
 		{name: "trusted, sampled parent", trusted: true, parent: always(sampledParent), wantSampled: requests},
 		{name: "trusted, unsampled parent", trusted: true, parent: always(unsampledParent), wantSampled: 0},
@@ -285,10 +289,9 @@ func TestSampleRatioAppliesUnlessTheParentDecides(t *testing.T) {
 				}
 			}
 
-			// 7 standard deviations of 27 for byRatio. For the cases of all or none, it is only slack.
-			const tolerance = 200
-			if sampled < test.wantSampled-tolerance || sampled > test.wantSampled+tolerance {
-				t.Errorf("%d of %d requests are sampled, want about %d", sampled, requests, test.wantSampled)
+			if sampled < test.wantSampled-test.tolerance || sampled > test.wantSampled+test.tolerance {
+				t.Errorf("%d of %d requests are sampled, want %d ± %d",
+					sampled, requests, test.wantSampled, test.tolerance)
 			}
 		})
 	}

@@ -11,8 +11,9 @@ import (
 // is missing.
 func TestMistypedKeyGetsTheNearestSuggestion(t *testing.T) {
 	t.Parallel()
+	longKey := strings.Repeat("a", maxSuggestLength)
 	keys := []string{
-		"auth_optional", "auth_required", "burst", "rps", "rate_limit", "rate_limits", "timeout_ms", "path",
+		"auth_optional", "auth_required", "burst", "rps", "rate_limit", "rate_limits", "timeout_ms", "path", longKey,
 	}
 	f := func(typed, want string) {
 		t.Helper()
@@ -37,5 +38,8 @@ func TestMistypedKeyGetsTheNearestSuggestion(t *testing.T) {
 	f("colour", "")
 	f("x", "")
 	f("", "")
-	f(strings.Repeat("burst", 20), "") // longer than maxSuggestLength, which is 64
+
+	// Both differ from longKey in one letter, but the second is too long to be compared.
+	f("b"+longKey[1:], longKey)
+	f("b"+longKey, "")
 }

@@ -106,21 +106,21 @@ func TestStreamedBodyIsSharedOnlyIfItCanBeStored(t *testing.T) {
 
 		wantSecond       cache.Outcome
 		wantSecondAtOnce bool // the header already shows that waiting is useless
-		wantMaxRequests  int
+		wantRequests     int
 	}{
 		{
-			name:            "stored",
-			upstream:        &pausingUpstream{cacheControl: "max-age=86400", contentLength: 80_000},
-			maxBody:         80_000,
-			wantSecond:      cache.Collapsed,
-			wantMaxRequests: 1,
+			name:         "stored",
+			upstream:     &pausingUpstream{cacheControl: "max-age=86400", contentLength: 80_000},
+			maxBody:      80_000,
+			wantSecond:   cache.Collapsed,
+			wantRequests: 1,
 		},
 		{
-			name:            "stored, without a known length",
-			upstream:        &pausingUpstream{cacheControl: "max-age=86400", contentLength: unknownLength},
-			maxBody:         80_000,
-			wantSecond:      cache.Collapsed,
-			wantMaxRequests: 1,
+			name:         "stored, without a known length",
+			upstream:     &pausingUpstream{cacheControl: "max-age=86400", contentLength: unknownLength},
+			maxBody:      80_000,
+			wantSecond:   cache.Collapsed,
+			wantRequests: 1,
 		},
 		{
 			name:             "too large",
@@ -128,14 +128,14 @@ func TestStreamedBodyIsSharedOnlyIfItCanBeStored(t *testing.T) {
 			maxBody:          79_999,
 			wantSecond:       cache.Miss,
 			wantSecondAtOnce: true,
-			wantMaxRequests:  2,
+			wantRequests:     2,
 		},
 		{
-			name:            "too large, which is known late",
-			upstream:        &pausingUpstream{cacheControl: "max-age=86400", contentLength: unknownLength},
-			maxBody:         79_999,
-			wantSecond:      cache.Miss,
-			wantMaxRequests: 3, // one for each client; the third is slack
+			name:         "too large, which is known late",
+			upstream:     &pausingUpstream{cacheControl: "max-age=86400", contentLength: unknownLength},
+			maxBody:      79_999,
+			wantSecond:   cache.Miss,
+			wantRequests: 2,
 		},
 		{
 			name: "the last byte is missing",
@@ -144,9 +144,9 @@ func TestStreamedBodyIsSharedOnlyIfItCanBeStored(t *testing.T) {
 				contentLength: 80_001,
 				bodyErr:       io.ErrUnexpectedEOF,
 			},
-			maxBody:         100_000,
-			wantSecond:      cache.Miss,
-			wantMaxRequests: 2,
+			maxBody:      100_000,
+			wantSecond:   cache.Miss,
+			wantRequests: 2,
 		},
 		{
 			name:             "private",
@@ -154,7 +154,7 @@ func TestStreamedBodyIsSharedOnlyIfItCanBeStored(t *testing.T) {
 			maxBody:          80_000,
 			wantSecond:       cache.Miss,
 			wantSecondAtOnce: true,
-			wantMaxRequests:  2,
+			wantRequests:     2,
 		},
 		{
 			name:             "without a lifetime",
@@ -162,7 +162,7 @@ func TestStreamedBodyIsSharedOnlyIfItCanBeStored(t *testing.T) {
 			maxBody:          80_000,
 			wantSecond:       cache.Miss,
 			wantSecondAtOnce: true,
-			wantMaxRequests:  2,
+			wantRequests:     2,
 		},
 	}
 
@@ -204,8 +204,8 @@ func TestStreamedBodyIsSharedOnlyIfItCanBeStored(t *testing.T) {
 				leader.closeBody()  // a second time must be harmless
 				proxy.cache.Close() // waits for the fetches to end
 				upstream.expectBodiesClosed(t)
-				if got := upstream.requests(); got > test.wantMaxRequests {
-					t.Errorf("the upstream got %d requests, want at most %d", got, test.wantMaxRequests)
+				if got := upstream.requests(); got != test.wantRequests {
+					t.Errorf("the upstream got %d requests, want %d", got, test.wantRequests)
 				}
 			})
 		})

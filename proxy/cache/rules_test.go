@@ -164,8 +164,22 @@ func TestWhichResponsesAreReused(t *testing.T) {
 			want:         cache.Miss,
 		},
 		{
-			// A lifetime of 110 s, at an age of 130 s.
+			// The upstream's clock is ahead. The lifetime is 110 - 100 = 10 s, at an age of 30 s.
 			name:         "Expires counts from Date",
+			response:     okWith("Date: "+date(100), "Expires: "+date(110)),
+			afterSeconds: 30,
+			want:         cache.Miss,
+		},
+		{
+			// A lifetime of 110 s, at an age of 105 s.
+			name:         "Expires, with an old Date",
+			response:     okWith("Date: "+date(-100), "Expires: "+date(10)),
+			afterSeconds: 5,
+			want:         cache.Hit,
+		},
+		{
+			// A lifetime of 110 s, at an age of 130 s.
+			name:         "Expires has passed, with an old Date",
 			response:     okWith("Date: "+date(-100), "Expires: "+date(10)),
 			afterSeconds: 30,
 			want:         cache.Miss,
@@ -380,7 +394,7 @@ func TestWhichResponsesAreReused(t *testing.T) {
 		},
 		{
 			// The upstream may read this as X-HTTP-Method-Override, so the first request bypasses the cache.
-			name:         "a header that has replaced the path, with another spelling",
+			name:         "a header that has replaced the method, with another spelling",
 			firstRequest: "GET /\nX_HTTP_METHOD_OVERRIDE: DELETE",
 			response:     okWith("Cache-Control: max-age=60"),
 			want:         cache.Miss,

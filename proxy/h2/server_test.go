@@ -2,7 +2,6 @@ package h2
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -180,32 +179,37 @@ func TestStandardClientUnderstandsEachKindOfResponse(t *testing.T) {
 
 func TestCanceledRequestAbortsOnlyItsHandler(t *testing.T) {
 	t.Parallel()
-	started := make(chan struct{})
-	aborted := make(chan struct{})
-	url := "http://" + listen(t, newServer(func(stream *Stream, ctx *fasthttp.RequestCtx) {
-		if string(ctx.Path()) == "/wait" {
-			stream.OnAbort(func() { close(aborted) })
-			close(started)
-			<-aborted
+	synctest.Test(t, func(t *testing.T) {
+		var isFirstAborted, isSecondAborted atomic.Bool
+		mayRespond := make(chan struct{})
+		conn := dialPipe(t, newServer(func(stream *Stream, ctx *fasthttp.RequestCtx) {
+			switch string(ctx.Path()) {
+			case "/first":
+				stream.OnAbort(func() { isFirstAborted.Store(true) })
+			case "/second":
+				stream.OnAbort(func() { isSecondAborted.Store(true) })
+			}
+			<-mayRespond
+		}))
+		conn.get(1, "/first")
+		conn.get(3, "/second")
+		synctest.Wait() // until both handlers are running
+
+		conn.must(conn.WriteRSTStream(1, http2.ErrCodeCancel))
+		synctest.Wait()
+
+		if !isFirstAborted.Load() {
+			t.Error("the handler of the canceled request was not aborted")
 		}
-	}))
-	client := newHTTPClient(t)
+		if isSecondAborted.Load() {
+			t.Error("the handler of the other request was aborted")
+		}
 
-	ctx, cancel := context.WithCancel(t.Context())
-	go func() {
-		<-started
-		cancel()
-	}()
-	req, _ := http.NewRequestWithContext(ctx, http.MethodGet, url+"/wait", nil)
-	if _, err := client.Do(req); !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v, want %v", err, context.Canceled)
-	}
-
-	testutil.Receive(t, "the abort of the handler", aborted)
-	// The server still serves the same client.
-	if resp, err := client.Get(url); err != nil || resp.Body.Close() != nil {
-		t.Errorf("the next request: %v", err)
-	}
+		// The connection still serves the second request, and a new one.
+		close(mayRespond)
+		conn.expect(3, "200")
+		conn.expectUsable(5)
+	})
 }
 
 // A request in progress finishes, and then the connection ends.
