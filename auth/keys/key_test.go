@@ -74,7 +74,7 @@ func encodePEM(blockType string, der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: blockType, Bytes: der})
 }
 
-// An invalid key is reported, but the keys before and after it are kept, each with its own kid.
+// An invalid key is reported, but the keys before and after it are kept. The next key does not inherit its kid.
 func TestInvalidKeyInFileCostsOneKey(t *testing.T) {
 	t.Parallel()
 	private := testkeys.Private()
@@ -86,12 +86,19 @@ func TestInvalidKeyInFileCostsOneKey(t *testing.T) {
 		"junk":      encodePEM("CERTIFICATE", []byte("junk")),
 	} {
 		t.Run(name, func(t *testing.T) {
-			blocks := [][]byte{testkeys.Named("a", good), testkeys.Named("b", invalid), testkeys.Named("c", good)}
+			blocks := [][]byte{testkeys.Named("a", good), testkeys.Named("b", invalid), good, testkeys.Named("c", good)}
 
 			keys, err := parsePEM(bytes.Join(blocks, []byte("\n")))
 
-			if err == nil || len(keys) != 2 || keys[0].id != "a" || keys[1].id != "c" {
-				t.Errorf("%s: got %v, %v, want the keys a and c, and an error", invalid, keys, err)
+			if err == nil {
+				t.Errorf("%s: got no error", invalid)
+			}
+			var kids []string
+			for _, key := range keys {
+				kids = append(kids, key.id)
+			}
+			if want := []string{"a", "", "c"}; !slices.Equal(kids, want) {
+				t.Errorf("%s: got the kids %q, want %q", invalid, kids, want)
 			}
 		})
 	}

@@ -174,6 +174,7 @@ func TestRealCostsSurviveTheEvictionOfTheirBucket(t *testing.T) {
 }
 
 // Retain must drop all old counters, even if concurrent checks add and evict some during its pass over them.
+// The scheduler decides whether they do. That a pass releases the lock is checked by TestYieldingReleasesTheLock.
 func TestChecksRunDuringAPassOverAllBuckets(t *testing.T) {
 	t.Parallel()
 	node := newNodeWithoutRedis()

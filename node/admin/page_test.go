@@ -57,12 +57,11 @@ func TestPagesAreSelfContained(t *testing.T) {
 		}
 	}
 
-	// The HTML pages are not among the files that anybody can read. Nor may an unknown, escaping or empty name yield
-	// one.
+	// The HTML pages are not among the files that anybody can read. An unknown, escaping or empty name finds nothing
+	// either.
 	for _, hidden := range []string{"page.html", "login.html", "nothing.js", "..%2Fauth.go", ""} {
-		resp := port.send("GET "+pagePath+hidden, "")
-		if resp.Code == 200 && resp.Header.Get("Content-Type") == contentTypes[".html"] {
-			t.Errorf("%s%s is a file of the page: %d", pagePath, hidden, resp.Code)
+		if resp := port.send("GET "+pagePath+hidden, ""); resp.Code != 404 {
+			t.Errorf("%s%s: got status %d, want 404", pagePath, hidden, resp.Code)
 		}
 	}
 }

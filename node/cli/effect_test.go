@@ -151,9 +151,13 @@ routes:
 	useKey(`{"name": "known", "claims": {"n": "100"}}`)
 	useKey(`{"name": "unclear"}`) // looks like a caller that only another node has served
 
-	// The node knows the number of the first caller, and only has to print a table. The second gets the warning: its
-	// bucket has the configured size, which is the rate of 10.
-	admin.succeeds("limits show r key:known", `^LIMIT`)
+	// The node knows the number of the first caller, so it prints a table and no warning.
+	known := harness.Run(t, admin.env(), "limits", "show", "r", "key:known")
+	if known.Code != exitOK || !strings.HasPrefix(known.Stdout, "LIMIT") || known.Stderr != "" {
+		t.Errorf("got %+v, want success, a table and no warning", known)
+	}
+
+	// The second gets the warning: its bucket has the configured size, which is the rate of 10.
 	admin.succeeds("limits reset r key:unclear --tokens 2", `warning: .*shares of the configured burst of 10`)
 	admin.succeeds("audit", ` 3 used, 2 refunded, as shares of 10`) // the request has cost 5
 }

@@ -25,7 +25,7 @@ func TestMiddlewareAndUpstreamGetTheWholeBody(t *testing.T) {
 	t.Parallel()
 
 	peek := func(c fiber.Ctx) error {
-		if _, err := c.Request().BodyStream().Read(make([]byte, 512)); err != nil {
+		if _, err := io.ReadFull(c.Request().BodyStream(), make([]byte, 512)); err != nil {
 			return err
 		}
 		return reportBodySize(c)

@@ -86,6 +86,9 @@ func TestErrorsOfMiddlewareBecomeResponses(t *testing.T) {
 			if resp.Status != test.wantStatus || !strings.Contains(resp.Body, test.wantText) {
 				t.Errorf("got %d and %s, want %d and %q", resp.Status, resp.Body, test.wantStatus, test.wantText)
 			}
+			if strings.Contains(resp.Body, "password") {
+				t.Errorf("got %s, want a body without the cause", resp.Body)
+			}
 			if test.wantHeader != "" && resp.Header.Get(test.wantHeader) == "" {
 				t.Errorf("got the headers %v, want %s", resp.Header, test.wantHeader)
 			}

@@ -146,8 +146,9 @@ func TestLargeCredentialsCountAsSeveralAttempts(t *testing.T) {
 	// Each 8 KiB (attemptBytes) count as one more attempt. So these tokens count twice, and half as many cause the
 	// lockout.
 	largeWrongToken := bearer("x.y." + strings.Repeat("z", attemptBytes))
-	for range maxAttempts / 2 {
-		node.expectStatus("/other", bearer(testAPIKey), 200) // an API key works throughout
+	for i := range maxAttempts / 2 {
+		node.expectStatus("/other", node.validToken("user "+strconv.Itoa(i)), 200) // not locked out yet
+		node.expectStatus("/other", bearer(testAPIKey), 200)
 		node.expectStatus("/limited", largeWrongToken, 429)
 	}
 
