@@ -124,13 +124,13 @@ routes:
 	}
 
 	// The primary rejects the request, and the retry goes to the backup. Only the backup's rules set Api-Key, so the
-	// client's value reaches the primary.
-	checkBackup(node.Get("/a?q=1", "Api-Key", "forged"), "key-of-backup 1")
+	// client's values reach only the primary. That includes Api_key, which some servers take for the same header.
+	checkBackup(node.Get("/a?q=1", "Api-Key", "forged", "Api_key", "forged too"), "key-of-backup 1")
 	receivedByPrimary := testutil.Receive(t, "the primary gets the request", ofPrimary)
 	nodetest.CheckHeaders(t, "the primary", receivedByPrimary, map[string]string{
 		"Authorization": "key-of-primary",
 		"Api-Key":       "forged",
-		"Api_key":       "",
+		"Api_key":       "forged too",
 		"X-Tier":        "primary",
 		"X-Common":      "route|more",
 	})

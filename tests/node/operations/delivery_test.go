@@ -236,17 +236,25 @@ routes: [{path: /a, upstream: "${HTTP2_UPSTREAM}", stream_requests: true}]
 }
 
 // A client has given up if it leaves after waiting for 1.5 s. Several times in a row count once for a caller, which is
-// a user, or else an address. So four different callers leave while the upstream hangs.
+// a user, or else an address.
 func TestClientsThatGiveUpAreCounted(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS != "linux" {
 		t.Skip("other systems notice a disconnect only when the response is written")
 	}
-	callers := []string{
-		"X-Forwarded-For: 192.0.2.1",
-		"X-Forwarded-For: 192.0.2.2",
-		"Authorization: Bearer " + harness.Token(t, "ann"),
-		"Authorization: Bearer " + harness.Token(t, "bob"),
+	ann := "Authorization: Bearer " + harness.Token(t, "ann")
+	bob := "Authorization: Bearer " + harness.Token(t, "bob")
+	callers := []struct {
+		name      string
+		header    string
+		wantCount float64 // after this caller has left
+	}{
+		{"an address", "X-Forwarded-For: 192.0.2.1", 1},
+		{"the same address again", "X-Forwarded-For: 192.0.2.1", 1},
+		{"another address", "X-Forwarded-For: 192.0.2.2", 2},
+		{"a user", ann, 3},
+		{"the same user again", ann, 3},
+		{"another user at the same address", bob, 4},
 	}
 	node, upstream := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", auth_optional: true}]`,
 		"trusted_proxies: [127.0.0.1]")
@@ -257,19 +265,22 @@ func TestClientsThatGiveUpAreCounted(t *testing.T) {
 		<-r.Context().Done()
 	})
 
+	// All callers wait for the upstream, which hangs.
 	var clients []net.Conn
 	for _, caller := range callers {
-		client, _ := nodetest.Dial(t, node, "GET /a HTTP/1.1\r\nHost: a\r\n"+caller+"\r\n\r\n")
+		client, _ := nodetest.Dial(t, node, "GET /a HTTP/1.1\r\nHost: a\r\n"+caller.header+"\r\n\r\n")
 		clients = append(clients, client)
 		<-arrived
 	}
-
 	time.Sleep(1500 * time.Millisecond) // just long enough
-	for _, client := range clients {
-		_ = client.Close()
-	}
 
-	testutil.Eventually(t, "all callers have given up", func() bool {
-		return node.Metrics().Sum("gateway_requests_given_up_total", `route="/a"`) == float64(len(callers))
-	})
+	// They leave one after the other. A request is counted before it is logged.
+	for i, caller := range callers {
+		_ = clients[i].Close()
+		testutil.Eventually(t, "the request is logged", func() bool { return node.Log.Count(`"status":499`) == i+1 })
+
+		if got := node.Metrics().Sum("gateway_requests_given_up_total", `route="/a"`); got != caller.wantCount {
+			t.Fatalf("%s has left: got a count of %v, want %v", caller.name, got, caller.wantCount)
+		}
+	}
 }

@@ -366,7 +366,7 @@ func TestLatencyOfEventStreamEndsWithItsBeginning(t *testing.T) {
 func TestClientDisconnectAbortsTheUpstreamRequest(t *testing.T) {
 	t.Parallel()
 	testutil.RequireDisconnectDetection(t)
-	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	node, upstream := nodetest.Start(t, "defaults: {breaker: {failures: 1}}"+nodetest.StreamRoutes)
 	received, aborted := handleUntilAborted(upstream)
 	conn, _ := nodetest.Dial(t, node, getStart+"X-Request-ID: aborted\r\n\r\n")
 	testutil.Receive(t, "the upstream receives the request", received)
@@ -377,7 +377,7 @@ func TestClientDisconnectAbortsTheUpstreamRequest(t *testing.T) {
 	// 499 is the status in the log for a client that has left.
 	expectInLine(t, nodetest.WaitForLog(t, node, "aborted"), `"status":499`)
 
-	// It is not the upstream's fault, and its breaker is still closed.
+	// It is not the upstream's fault, so its breaker is still closed, although one failure would open it.
 	var view struct{ Breakers []struct{ State string } }
 	node.AdminRequest("GET", "/cluster", "").JSON(t, &view)
 	if len(view.Breakers) != 1 || view.Breakers[0].State != "closed" {

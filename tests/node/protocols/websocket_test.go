@@ -257,4 +257,5 @@ routes:
 
 	_, r := nodetest.Dial(t, node, request)
 	expectResponse(t, r, http.StatusTooManyRequests)
+	expectInLine(t, nodetest.WaitForLog(t, node, `"status":429`), "server.max_in_flight_per_client is 10")
 }
