@@ -19,8 +19,6 @@ func TestCachesDoNotStoreErrors(t *testing.T) {
 routes:
   - path: "/*"
     upstream: "${UPSTREAM}"
-    methods: [GET]
-    max_body_bytes: 10
     response_headers: &rules
       set: {Cache-Control: "max-age=3600", Expires: "Fri, 01 Jan 2100 00:00:00 GMT", X-Own: "1"}
       add: {CDN-Cache-Control: "max-age=3600"}

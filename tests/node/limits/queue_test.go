@@ -132,7 +132,6 @@ routes:
 
 			// Ann's first request has one of the two shared permits. Her second one waits for her plan's permit.
 			release := nodetest.HoldRequest(t, node, upstream, "/gpu", "Authorization", ann)
-			upstream.Handle(nil) // further requests are answered at once
 			second := make(chan harness.Response)
 			go func() { second <- node.Get("/gpu", "Authorization", ann) }()
 			testutil.Eventually(t, "a request waits", nodetest.IsWaiting(node, 1))

@@ -184,7 +184,6 @@ routes: [{path: /a}]`,
 jwt: {secret: "` + harness.Secret + `"}
 defaults: {upstream: "${UPSTREAM}", auth_required: true}
 ` + test.config)
-				time.Sleep(time.Second)
 				token := harness.SignToken(b, "HS256", harness.Secret, map[string]any{
 					"iss":  "api-gateway", // the default issuer
 					"sub":  "ann",
@@ -246,7 +245,6 @@ routes:
     respond: {}
     rate_limit: {name: ` + quotaName + `, key_by: global, quota: 9, per: month, strict: true}
 `)
-			time.Sleep(time.Second)
 
 			node.get("/a")
 			node.expectUsed(quotaName, everybody, wantUsed)
