@@ -266,6 +266,11 @@ func permitQueueOfKilledNode(bed *testbed) {
 		})
 	}
 	time.Sleep(2 * time.Second)
+	countKeys := func() int { return len(bed.Redis.Client.Keys(context.Background(), "*:permits*").Val()) }
+	if countKeys() == 0 {
+		bed.TB.Error("found no key of the limit in Redis, although its permits are in use")
+	}
+
 	bed.Nodes[nodeC].Kill()
 	all.Wait()
 	// In a limit with a queue, the permits of a killed node expire after 3 s.
@@ -273,6 +278,5 @@ func permitQueueOfKilledNode(bed *testbed) {
 
 	// What the killed node has left in Redis must expire.
 	time.Sleep(15 * time.Second)
-	keys := bed.Redis.Client.Keys(context.Background(), "*:requests*").Val()
-	bed.addCount("keys of the limit in Redis after 15 s", len(keys), exactly(0))
+	bed.addCount("keys of the limit in Redis after 15 s", countKeys(), exactly(0))
 }
