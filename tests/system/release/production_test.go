@@ -427,10 +427,13 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 			want:    "running twice",
 		},
 		{
-			// This docker kills the script that calls it. There is no message to expect.
-			name:    "the script is interrupted",
-			given:   `mkdir bin && printf '#!/bin/sh\nkill $SCRIPT' > bin/docker && chmod +x bin/docker`,
-			command: `export SCRIPT=$$ PATH="$PWD/bin:$PATH"; exec deploy/production.sh`,
+			// This docker kills the script that calls it. It says so on descriptor 3, as the script hides its output.
+			name: "the script is interrupted",
+			given: `mkdir bin
+				printf '#!/bin/sh\nkill $SCRIPT && echo the script was killed >&3' > bin/docker
+				chmod +x bin/docker`,
+			command: `export SCRIPT=$$ PATH="$PWD/bin:$PATH"; exec deploy/production.sh 3>&1`,
+			want:    "the script was killed",
 		},
 		{
 			// The script would replace the link with a file.
