@@ -59,9 +59,10 @@ func TestREADME(t *testing.T) {
 		configChanges: []string{"rps: 200, burst: 250", "rate: 1, per: hour, burst: 250, strict: false"},
 	})
 	// The README's addresses and paths become those of this demo.
+	firstNode := session.find(`node-1 +(http://\S+)`)
 	rows := session.readmeRows(strings.NewReplacer(
 		"127.0.0.1:8080", session.gateway,
-		"127.0.0.1:8081", session.find(`node-1 +(http://\S+)`),
+		"127.0.0.1:8081", firstNode,
 		":9001", session.find(`users +http://[\d.]+(:\d+)`),
 		"bin/demo/", session.dir+"/",
 	))
@@ -89,18 +90,22 @@ func TestREADME(t *testing.T) {
 	})
 
 	// A flood of 1000 requests gets at most the burst of 250, with and without Redis.
-	rateLimit, redisOutage := rows[3], rows[4]
-	expectAdmitted := func(least int) {
+	flood, redisOutage := rows[3].try[0], rows[4]
+	expectAdmitted := func(command string, least int) {
 		t.Helper()
-		output := session.runShell(rateLimit.try[0])
+		output := session.runShell(command)
 		if admitted, err := strconv.Atoi(strings.TrimSpace(output)); err != nil || admitted < least || admitted > 250 {
 			t.Errorf("got %q, want a count from %d to the burst of 250", output, least)
 		}
 	}
-	expectAdmitted(200) // the 50 below the burst are slack for leased tokens that a node keeps
+	expectAdmitted(flood, 200) // the 50 below the burst are slack for leased tokens that a node keeps
 
 	session.enter(redisOutage.try[0], "redis is stopped")
-	expectAdmitted(0) // the first flood has used up the burst, so only the upper bound counts
+	expectAdmitted(flood, 0) // the first flood has used up the burst, so only the upper bound counts
+
+	// Another client is still served. Its flood goes to one node, because the load balancer replaces X-Forwarded-For.
+	asAnotherClient := strings.NewReplacer("curl ", "curl -H 'X-Forwarded-For: 192.0.2.1' ", session.gateway, firstNode)
+	expectAdmitted(asAnotherClient.Replace(flood), 250/3) // the share of one of three nodes
 
 	// The upstream fails, and the visitors' requests open its breakers.
 	breakers := rows[5]
