@@ -76,7 +76,13 @@ func TestServerFinishesRequestsBeforeItStops(t *testing.T) {
 		})
 	}
 
-	// The server is stopped during a stream of two events, which are 50 ms apart.
+	// The server is stopped during an upload, and during a stream of two events, which are 50 ms apart.
+	upload := testutil.Must(net.Dial("tcp", listener.Addr().String()))
+	defer upload.Close()
+	const head = "PUT / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n"
+	testutil.Must(io.WriteString(upload, head))
+	testutil.Must(upload.Read(make([]byte, 1))) // the 100 Continue shows that the handler waits for the body
+
 	resp, err := testutil.Client.Get("http://" + listener.Addr().String() + "/?sse=2&every_ms=50")
 	if err != nil {
 		t.Fatal(err)
@@ -89,6 +95,11 @@ func TestServerFinishesRequestsBeforeItStops(t *testing.T) {
 		t.Errorf("got %q, %v, want both events", data, err)
 	}
 
+	// If serve returned now, the program would exit in the middle of the upload.
+	if len(ended) > 0 {
+		t.Error("serve has returned before the upload has ended")
+	}
+	testutil.Must(io.WriteString(upload, "x"))
 	if err := <-ended; err != nil {
 		t.Errorf("serve: %v", err)
 	}

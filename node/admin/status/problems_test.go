@@ -263,6 +263,8 @@ func TestRouteIsDegradedWhenClientsKeepGivingUp(t *testing.T) {
 
 	// On either side of the minimum of ten clients.
 	f("twelve in a minute", degraded, phase{seconds: 60, givenUp: 1, everySeconds: 5})
+	f("ten in 50 s", degraded, phase{seconds: 50, givenUp: 1, everySeconds: 5})
+	f("nine in 45 s", fine, phase{seconds: 45, givenUp: 1, everySeconds: 5})
 	f("six in a minute", fine, phase{seconds: 60, givenUp: 1, everySeconds: 10})
 }
 
