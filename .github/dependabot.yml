@@ -1,0 +1,35 @@
+# "Dependency updates" in CONTRIBUTING.md says what to do before merging these pull requests.
+version: 2
+
+updates:
+  # tests/system imports the root module through a replace directive, so one pull request must update both.
+  - package-ecosystem: gomod
+    directories: ["/", "/tests/system"]
+    schedule: {interval: monthly}
+    groups:
+      go-modules: {patterns: ["*"]}
+      go-security: {patterns: ["*"], applies-to: security-updates}
+
+  # This covers only versions in FROM lines. Dependabot does not read GO_IMAGE, which is an ARG.
+  - package-ecosystem: docker
+    directories: ["/deploy", "/cmd/custom-gateway"]
+    schedule: {interval: monthly}
+    groups:
+      base-images: {patterns: ["*"]}
+
+  # The files in deploy/compose name no images.
+  - package-ecosystem: docker-compose
+    directory: "/"
+    schedule: {interval: monthly}
+    groups:
+      # nginx gets its own pull request, so that you can close one for a mainline version.
+      compose-images: {patterns: ["*"], exclude-patterns: [nginx]}
+    ignore:
+      - dependency-name: gateway  # built from this repository
+      - dependency-name: redis    # the tests run this image, and 7 is the oldest version that we support
+
+  - package-ecosystem: github-actions
+    directory: "/"
+    schedule: {interval: monthly}
+    groups:
+      actions: {patterns: ["*"]}
