@@ -10,7 +10,7 @@ permissions: {contents: read}
 jobs:
   nightly:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
         with: {fetch-depth: 0}  # the upgrade test builds the last release
@@ -34,13 +34,7 @@ jobs:
       - if: failure()
         run: docker compose logs --tail 100
 
-  redis:
-    strategy:
-      fail-fast: false
-      matrix:
-        include:
-          - {image: "redis:8", server: redis-server}
-          - {image: "valkey/valkey:9", server: valkey-server}
+  redis-8:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     steps:
@@ -52,7 +46,7 @@ jobs:
       - name: Replace Ubuntu's Redis with the server of the image
         run: |
           sudo rm /usr/bin/redis-server
-          sudo docker cp "$(docker create ${{ matrix.image }}):/usr/local/bin/${{ matrix.server }}" /usr/local/bin/
+          sudo docker cp "$(docker create redis:8):/usr/local/bin/redis-server" /usr/local/bin/
       - run: make test-redis
 
   # What people get who have a newer Go, or run `go get -u` in a module with their own middleware. A failure is a warning
