@@ -15,45 +15,55 @@ import (
 )
 
 // testTraces finds requests by their IDs in a real Jaeger, which runs with the settings of docker-compose.yml.
-// JAEGER_IMAGE replaces its image where there is no registry; see .ci/jaeger.
 func testTraces(t *testing.T) {
-	shipped := image("jaegertracing/jaeger")
-	jaeger := cmp.Or(os.Getenv("JAEGER_IMAGE"), shipped)
-	if reason := harness.MissingForContainers(jaeger); reason != "" {
-		harness.NotRun(t, "traces in Jaeger", reason+"; set JAEGER_IMAGE=$(.ci/jaeger)")
-	}
-
 	stack := newStack(t, "gatewaytraces", 1)
-	stack.replace("docker-compose.yml",
-		shipped, jaeger,
-		":${JAEGER_PORT:-16686}:", "::")
-	stack.compose("up", "--build", "-d", "jaeger", "users-service", "public-service", "nginx")
-	stack.waitForNginx()
-
-	api := stack.published("jaeger", "16686") + "/api"
-	testutil.Eventually(t, "Jaeger has started", func() bool { return getJSON(t, api+"/services", new(any)) })
+	stack.startWithJaeger()
 
 	// The upstream fails the first request twice before it succeeds. The second request has no token.
 	harness.Request(t, "GET", stack.URL+"/api/users/1?fail=2", "",
 		"Authorization", "Bearer "+harness.Token(t, "ann"), "X-Request-ID", "retried")
 	harness.Request(t, "GET", stack.URL+"/api/users/1", "", "X-Request-ID", "refused")
 
-	waitForSpans := func(tags string, want ...string) {
-		t.Helper()
-		var got []string
-		defer func() { t.Logf("%s: %q", tags, got) }()
-		testutil.Eventually(t, fmt.Sprintf("Jaeger finds the spans %q", want), func() bool {
-			got = findSpans(t, api, tags)
-			return slices.Equal(got, want)
-		})
-	}
-	waitForSpans(`{"gateway.request_id": "retried"}`,
+	stack.waitForSpans(t, `{"gateway.request_id": "retried"}`,
 		"api-gateway GET", "api-gateway GET", "api-gateway GET", // a client span for each attempt
 		"api-gateway GET /api/users/*", // the server span
 		"users-service GET", "users-service GET", "users-service GET")
 	// A refused request has only the server span.
-	waitForSpans(`{"gateway.request_id": "refused", "gateway.error_code": "token-missing"}`,
+	stack.waitForSpans(t, `{"gateway.request_id": "refused", "gateway.error_code": "token-missing"}`,
 		"api-gateway GET /api/users/*")
+}
+
+// startWithJaeger starts one gateway with nginx, the upstreams, Prometheus and Jaeger. JAEGER_IMAGE replaces the image
+// of Jaeger where there is no registry; see .ci/jaeger.
+func (s *stack) startWithJaeger() {
+	s.t.Helper()
+	shipped := image("jaegertracing/jaeger")
+	jaeger := cmp.Or(os.Getenv("JAEGER_IMAGE"), shipped)
+	if reason := harness.MissingForContainers(jaeger); reason != "" {
+		harness.NotRun(s.t, "traces in Jaeger", reason+"; set JAEGER_IMAGE=$(.ci/jaeger)")
+	}
+
+	s.replace("docker-compose.yml",
+		shipped, jaeger,
+		":${JAEGER_PORT:-16686}:", "::")
+	s.compose("up", "--build", "-d", "jaeger", "prometheus", "users-service", "public-service", "nginx")
+	s.waitForNginx()
+
+	services := s.published("jaeger", "16686") + "/api/services"
+	testutil.Eventually(s.t, "Jaeger has started", func() bool { return getJSON(s.t, services, new(any)) })
+}
+
+// waitForSpans waits until the traces with these tags have exactly the wanted spans, as [findSpans] returns them.
+func (s *stack) waitForSpans(t *testing.T, tags string, want ...string) {
+	t.Helper()
+	api := s.published("jaeger", "16686") + "/api"
+
+	var got []string
+	defer func() { t.Logf("%s: %q", tags, got) }()
+	testutil.Eventually(t, fmt.Sprintf("Jaeger finds the spans %q", want), func() bool {
+		got = findSpans(t, api, tags)
+		return slices.Equal(got, want)
+	})
 }
 
 // findSpans searches the gateway's traces by their tags. It returns the sorted services and names of the spans.
@@ -80,7 +90,7 @@ func findSpans(t *testing.T, api, tags string) (spans []string) {
 }
 
 // getJSON decodes a response into v, and reports whether it has succeeded.
-func getJSON(t *testing.T, url string, v any) bool {
+func getJSON(t testing.TB, url string, v any) bool {
 	t.Helper()
 	resp, err := (*harness.Client)(testutil.Client).Send(t.Context(), http.MethodGet, url, "")
 	return err == nil && resp.Status == http.StatusOK && json.Unmarshal([]byte(resp.Body), v) == nil
