@@ -27,6 +27,12 @@ x-socket-buffers: &socket-buffers
   net.ipv4.tcp_wmem: "4096 16384 2097152"
   net.ipv4.tcp_notsent_lowat: "131072"
 
+# Docker passes a company's proxy to all containers, but that proxy cannot reach the services of this stack. So plain
+# HTTP never uses it. HTTPS_PROXY and NO_PROXY stay as they are.
+x-no-http-proxy: &no-http-proxy
+  HTTP_PROXY: ""
+  http_proxy: ""
+
 x-build: &build
   context: .
   dockerfile: deploy/Dockerfile
@@ -38,6 +44,7 @@ services:
     image: nginx:1.30-alpine
     command: ["sh", "/etc/nginx/conf.d/start.sh"]
     environment:
+      <<: *no-http-proxy
       TRUSTED_PROXIES: ${TRUSTED_PROXIES:-}  # a proxy in front of nginx
     ports:
       - "${GATEWAY_BIND:-127.0.0.1}:${GATEWAY_PORT:-8080}:80"
@@ -126,6 +133,7 @@ services:
     env_file: ["${GATEWAY_ENV_FILE:-deploy/empty.env}"]
     # Most of these are the defaults of keys that config.yaml omits, see docs/reference/environment.md.
     environment:
+      <<: *no-http-proxy
       # nginx needs these addresses, whatever env_file says. There, ADMIN_PORT means the port on the Docker host.
       GATEWAY_HOST: 0.0.0.0
       PORT: "8080"
@@ -169,6 +177,7 @@ services:
     expose: ["8080"]
     mem_limit: 128m
     environment: &echo-environment
+      <<: *no-http-proxy
       ECHO_NAME: users-service
       GOMEMLIMIT: 115MiB
       OTEL_EXPORTER_OTLP_ENDPOINT: http://gateway-pro-jaeger:4318
@@ -185,6 +194,7 @@ services:
     command: ["redis-server", "--save", "", "--appendonly", "yes", "--dir", "/tmp", "--protected-mode", "no",
               "--maxmemory", "256mb", "--maxmemory-policy", "noeviction", "--requirepass", "${REDIS_PASSWORD:-}"]
     environment:
+      <<: *no-http-proxy
       REDIS_PASSWORD: ${REDIS_PASSWORD:-}  # for deploy/rolling.sh and redis-cli
     networks: {default: {aliases: [gateway-pro-redis]}}
     user: "999:1000"
@@ -204,7 +214,7 @@ services:
     networks: {default: {aliases: [gateway-pro-jaeger]}}
     user: "10001:10001"
     tmpfs: ["/tmp"]
-    environment: {GOMEMLIMIT: 460MiB}
+    environment: {<<: *no-http-proxy, GOMEMLIMIT: 460MiB}
 
   prometheus:
     <<: *limited
@@ -213,6 +223,7 @@ services:
               "--storage.tsdb.retention.time=7d", "--enable-feature=exemplar-storage"]
     ports: ["127.0.0.1:${PROMETHEUS_PORT:-9090}:9090"]
     user: "65534:65534"
+    environment: *no-http-proxy
     volumes:
       - ./deploy/prometheus:/etc/prometheus:ro
       - prometheus-data:/prometheus
@@ -229,6 +240,7 @@ services:
     user: "472:0"
     tmpfs: ["/tmp"]
     environment:
+      <<: *no-http-proxy
       GF_SECURITY_ADMIN_USER: admin
       GF_SECURITY_ADMIN_PASSWORD: ${GRAFANA_PASSWORD:-admin}
       GF_ANALYTICS_REPORTING_ENABLED: "false"
@@ -253,6 +265,7 @@ services:
     user: "12345:12345"
     tmpfs: ["/tmp"]
     environment:
+      <<: *no-http-proxy
       GATEWAY: http://nginx
       DURATION: ${DURATION:-30s}
       SHARE: ${SHARE:-0.7}

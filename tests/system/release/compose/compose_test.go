@@ -61,6 +61,7 @@ func TestComposeStack(t *testing.T) {
 	t.Run("the services of another project stay unused", testBesideAnotherProject)
 	t.Run("the tasks of the guide on selling an API", testSellAnAPI)
 	t.Run("Jaeger finds a request by its ID", testTraces)
+	t.Run("a company's proxy gets none of the stack's own traffic", testBehindProxy)
 
 	t.Run("every panel of the dashboard shows data", demo.testDashboard) // the last one, because it stops Redis
 }

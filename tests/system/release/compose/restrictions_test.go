@@ -41,6 +41,9 @@ type service struct {
 	CPUs     any      `yaml:"cpus"`
 	PIDs     any      `yaml:"pids_limit"`
 	Volumes  []any    `yaml:"volumes"`
+
+	NetworkMode string         `yaml:"network_mode"`
+	Environment map[string]any `yaml:"environment"`
 }
 
 // testRestrictions checks that Docker applies the restrictions and the resource limits to each running container.
