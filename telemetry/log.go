@@ -2,6 +2,7 @@ package telemetry
 
 import (
 	"io"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -80,4 +81,24 @@ func (a AccessLog) Line(at time.Time) *zerolog.Event {
 func addTime(e *zerolog.Event, at time.Time) *zerolog.Event {
 	var buffer [32]byte
 	return e.Bytes("time", at.UTC().AppendFormat(buffer[:0], "2006-01-02T15:04:05.000Z"))
+}
+
+// AppendMillis appends a duration in milliseconds as a JSON number with one to three decimals, for a log field.
+//
+// A whole number ends in ".0", which zerolog's Float64 and Dur omit. If the first value of a field is an integer,
+// Elasticsearch truncates all later ones. strconv.AppendFloat would take longer than all other numbers of an access log
+// line together.
+func AppendMillis(b []byte, d time.Duration) []byte {
+	micros := max(d.Microseconds(), 0)
+	b = strconv.AppendInt(b, micros/1000, 10)
+
+	fraction := micros % 1000
+	b = append(b, '.', '0'+byte(fraction/100), '0'+byte(fraction/10%10), '0'+byte(fraction%10))
+	switch {
+	case fraction%100 == 0:
+		return b[:len(b)-2]
+	case fraction%10 == 0:
+		return b[:len(b)-1]
+	}
+	return b
 }

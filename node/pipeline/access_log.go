@@ -1,11 +1,9 @@
 package pipeline
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"math/rand/v2"
-	"strconv"
 	"strings"
 	"time"
 
@@ -64,7 +62,7 @@ func (req *request) writeAccessLog(status int, took time.Duration) {
 		Str("route", req.label).
 		Str("path", telemetry.Sanitize(req.Path)).
 		Int("status", status).
-		RawJSON("duration_ms", appendMillis(duration[:0], took)).
+		RawJSON("duration_ms", telemetry.AppendMillis(duration[:0], took)).
 		Str("upstream", req.outcome.upstream.Upstream).
 		Int("tries", req.outcome.upstream.Tries).
 		Str("limit", limit).
@@ -75,21 +73,21 @@ func (req *request) writeAccessLog(status int, took time.Duration) {
 		Bytes("user_agent", telemetry.Sanitize(req.http.Request.Header.UserAgent())).
 		Int64("bytes_in", bytesIn).
 		Int64("bytes_out", bytesOut).
-		RawJSON("upstream_ms", appendMillis(duration[:0], req.outcome.upstream.Took)).
-		RawJSON("queue_ms", appendMillis(duration[:0], req.outcome.waited+req.outcome.upstream.Waited)).
-		RawJSON("limit_ms", appendMillis(duration[:0], decision.Took)).
-		RawJSON("auth_ms", appendMillis(duration[:0], req.outcome.authTime))
+		RawJSON("upstream_ms", telemetry.AppendMillis(duration[:0], req.outcome.upstream.Took)).
+		RawJSON("queue_ms", telemetry.AppendMillis(duration[:0], req.outcome.waited+req.outcome.upstream.Waited)).
+		RawJSON("limit_ms", telemetry.AppendMillis(duration[:0], decision.Took)).
+		RawJSON("auth_ms", telemetry.AppendMillis(duration[:0], req.outcome.authTime))
 
 	// These fields appear only where they apply.
 	if req.outcome.upstream.Backoff > 0 {
-		line = line.RawJSON("backoff_ms", appendMillis(duration[:0], req.outcome.upstream.Backoff))
+		line = line.RawJSON("backoff_ms", telemetry.AppendMillis(duration[:0], req.outcome.upstream.Backoff))
 	}
 	if req.middleware != nil {
-		line = line.RawJSON("middleware_ms", appendMillis(duration[:0], req.outcome.middlewareTime))
+		line = line.RawJSON("middleware_ms", telemetry.AppendMillis(duration[:0], req.outcome.middlewareTime))
 	}
 	if req.outcome.cache != "" {
 		line = line.Str("cache", string(req.outcome.cache)).
-			RawJSON("cache_ms", appendMillis(duration[:0], req.outcome.cacheTime))
+			RawJSON("cache_ms", telemetry.AppendMillis(duration[:0], req.outcome.cacheTime))
 	}
 	if plan := req.limits.Plan().Name; plan != "" {
 		line = line.Str("plan", plan)
@@ -198,18 +196,4 @@ func (req *request) bodySizes() (in, out int64) {
 		out = int64(req.response.bufferedSize())
 	}
 	return in, out
-}
-
-// appendMillis appends a duration in milliseconds with up to three decimals. strconv.AppendFloat would take longer than
-// all other numbers of the line together.
-func appendMillis(b []byte, d time.Duration) []byte {
-	micros := d.Microseconds()
-	b = strconv.AppendInt(b, micros/1000, 10)
-
-	fraction := micros % 1000
-	if fraction <= 0 {
-		return b
-	}
-	b = append(b, '.', '0'+byte(fraction/100), '0'+byte(fraction/10%10), '0'+byte(fraction%10))
-	return bytes.TrimRight(b, "0")
 }

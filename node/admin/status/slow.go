@@ -3,6 +3,7 @@ package status
 import (
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
 // This file reports what is slow: as problems for the whole cluster, and as events and log lines for this node.
@@ -102,7 +104,7 @@ func diffSlowParts(before, after slowParts, emit emitFunc, log *zerolog.Logger) 
 	case after.redis.IsSlow && !before.redis.IsSlow:
 		took := milliseconds(after.redis.Median)
 		emit("redis", severityError, "Redis slow", after.node, "Redis takes %s", FormatMS(took))
-		log.Warn().Float64("latency_ms", took).Msg("redis: slow")
+		log.Warn().RawJSON("latency_ms", telemetry.AppendMillis(nil, after.redis.Median)).Msg("redis: slow")
 
 	case before.redis.IsSlow && !after.redis.IsSlow:
 		emit("redis", severityInfo, "slowness ended", after.node, "Redis no longer counts as slow")
@@ -112,8 +114,12 @@ func diffSlowParts(before, after slowParts, emit emitFunc, log *zerolog.Logger) 
 	for _, name := range after.backendsNotIn(before) {
 		s := after.backends[name]
 		emit("backend", severityError, "backend slow", name, "%s", describeSlowness(s))
-		log.Warn().Str("backend", name).Float64("latency_ms", s.MS).Float64("others_ms", s.OthersMS).
-			Bool("avoided", s.IsAvoided).Msg("backend is slow")
+		log.Warn().
+			Str("backend", name).
+			RawJSON("latency_ms", telemetry.AppendMillis(nil, fromMilliseconds(s.MS))).
+			RawJSON("others_ms", telemetry.AppendMillis(nil, fromMilliseconds(s.OthersMS))).
+			Bool("avoided", s.IsAvoided).
+			Msg("backend is slow")
 	}
 
 	for _, name := range before.backendsNotIn(after) {
@@ -134,3 +140,7 @@ func FormatMS(ms float64) string {
 }
 
 func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
+
+func fromMilliseconds(ms float64) time.Duration {
+	return time.Duration(math.Round(ms*1000)) * time.Microsecond
+}

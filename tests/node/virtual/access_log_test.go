@@ -165,12 +165,12 @@ routes:
 			clients.Go(func() { node.get("/x") })
 		}
 		clients.Wait()
-		node.expectLog(`"duration_ms":300,`, `"upstream_ms":300,"queue_ms":0,`)
-		node.expectLog(`"duration_ms":600,`, `"upstream_ms":300,"queue_ms":300,`)
+		node.expectLog(`"duration_ms":300.0,`, `"upstream_ms":300.0,"queue_ms":0.0,`)
+		node.expectLog(`"duration_ms":600.0,`, `"upstream_ms":300.0,"queue_ms":300.0,`)
 
 		// Two tries take 300 ms each. The backoff between them counts for neither field.
 		node.get("/fails")
-		node.expectLog(`"tries":2`, `"upstream_ms":600,"queue_ms":0,`)
+		node.expectLog(`"tries":2`, `"upstream_ms":600.0,"queue_ms":0.0,`)
 	})
 }
 

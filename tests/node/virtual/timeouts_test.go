@@ -246,7 +246,7 @@ routes:
 		go func() { _, _ = io.WriteString(conn, "x") }()
 
 		node.expectResponse(r, 200)
-		node.expectLog(`"method":"POST"`, `"queue_ms":500,`)
+		node.expectLog(`"method":"POST"`, `"queue_ms":500.0,`)
 	})
 }
 
