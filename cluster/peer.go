@@ -253,7 +253,8 @@ func (p *Peer) broadcastLeave(ctx context.Context, s *instance) error {
 	}
 
 	if err := s.list.Leave(timeout); err != nil {
-		p.log.Debug().Err(err).Dur("waited", timeout).Msg("leave message was not acknowledged by any peer")
+		p.log.Debug().Err(err).Int64("waited_ms", timeout.Milliseconds()).
+			Msg("leave message was not acknowledged by any peer")
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ package panics
 
 import (
 	"errors"
+	"fmt"
 	"runtime/debug"
 
 	"github.com/rs/zerolog"
@@ -20,7 +21,7 @@ func Catch(log *zerolog.Logger, requestID string, f func() error) (err error) {
 		if cause := recover(); cause != nil {
 			log.Error().
 				Str("request_id", requestID).
-				Any("panic", cause).
+				Str("panic", fmt.Sprint(cause)).
 				Bytes("stack", debug.Stack()).
 				Msg("panic in request handler")
 			err = ErrPanic

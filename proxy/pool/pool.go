@@ -174,7 +174,7 @@ func (p *Pool) updateBackendsLocked() {
 			p.newBackends <- struct{}{}
 		}
 
-		p.env.Log.Info().Str("upstream", p.Name).Int("was", len(old)).Int("backends", len(list)).
+		p.env.Log.Info().Str("upstream", p.Name).Int("old_backends", len(old)).Int("backends", len(list)).
 			Bool("ipv6", len(ips) > 0 && ips[0].Is6()).Msg("upstream addresses changed")
 	}
 
