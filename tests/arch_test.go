@@ -1,5 +1,5 @@
-// Package tests checks the layout of the repository, and ARCHITECTURE.md against the code. The import rules are in
-// .golangci.yml.
+// Package tests checks the layout of the repository, the types of log fields, and ARCHITECTURE.md against the code. The
+// import rules are in .golangci.yml.
 package tests
 
 import (
