@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
 
@@ -72,7 +73,7 @@ func (c *Config) DecodeMiddlewareSettings(known KnownMiddleware) ([][]any, error
 func decodeSettings(text strictyaml.Deferred, settings any, path string) (err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
-			err = check.Errorf(path, "cannot be read into %T: %v", settings, cause)
+			err = check.Errorf(path, "cannot be read into %T: %s", settings, panics.Describe(cause))
 		}
 	}()
 
