@@ -123,7 +123,7 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} rejects requests above max_in_flight"
+          summary: "{{ $labels.instance }} rejects requests because it is at or near max_in_flight"
 
       - alert: GatewayConfigDrift
         expr: max(gateway_cluster_config_versions) > 1

@@ -266,7 +266,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", instance: "a"}
             exp_annotations:
-              summary: "a rejects requests above max_in_flight"
+              summary: "a rejects requests because it is at or near max_in_flight"
   - name: GatewayOverloaded keeps quiet
     interval: 15s
     input_series:
