@@ -33,7 +33,7 @@ routes:
 
 		// One request gets the burst. Each of the others waits for one more token, which takes 50 ms.
 		for _, ms := range []string{"50", "100", "150", "200"} {
-			node.expectLog(`"queue_ms":` + ms)
+			node.expectLog(`"queue_ms":` + ms + ".0,")
 		}
 	})
 }
@@ -57,7 +57,7 @@ routes:
 		b.must(conn.Close())
 		time.Sleep(time.Second)
 
-		node.expectLog(`"status":499`, `"queue_ms":200`)
+		node.expectLog(`"status":499`, `"queue_ms":200.0,`)
 		b.expectReceived(1) // only the first request
 	})
 }
