@@ -10,14 +10,7 @@ updates:
       go-modules: {patterns: ["*"]}
       go-security: {patterns: ["*"], applies-to: security-updates}
 
-  # This covers only versions in FROM lines. Dependabot does not read GO_IMAGE, which is an ARG.
-  - package-ecosystem: docker
-    directories: ["/deploy", "/cmd/custom-gateway"]
-    schedule: {interval: monthly}
-    groups:
-      base-images: {patterns: ["*"]}
-
-  # The files in deploy/compose name no images.
+  # The Dockerfiles have no version that Dependabot can read, because the image of Go is in an ARG.
   - package-ecosystem: docker-compose
     directory: "/"
     schedule: {interval: monthly}
