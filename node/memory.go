@@ -60,7 +60,7 @@ const (
 	limitPerConn    = 256 << 10 // for connections without a request; after an upload over TLS, each keeps about 55 KiB
 
 	// One client's connections get a quarter of the memory limit. Its WebSockets and event streams do not count as
-	// connections, and get another quarter through max_in_flight_per_client. So one address holds at most about half of
+	// connections, and get another quarter through max_in_flight_per_client. So one address holds about half of
 	// the limit, besides what it puts into the caches and counters. tests/node/memory measures that.
 	clientShare = 4
 )
