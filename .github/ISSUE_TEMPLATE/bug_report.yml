@@ -29,8 +29,8 @@ body:
     attributes:
       label: Configuration, without secrets
       description: >
-        `gateway config` prints the running configuration without its secrets; read it before you paste it. If the node
-        does not start, paste your file and remove the secrets yourself.
+        The parts of your file that matter, with its `${VARIABLES}` as they are. Remove the secrets that are written
+        in it, also those in URLs and headers.
       render: yaml
 
   - type: textarea
@@ -38,7 +38,7 @@ body:
     attributes:
       label: Status
       description: >
-        The output of `gateway status`, if a node runs. Like `gateway config`, it reads the admin token from
+        The output of `gateway status`, if a node runs. It reads the admin token from
         `ADMIN_TOKEN`. With Docker Compose,
         [run the commands in a node](https://github.com/go-api-gateway-pro/gateway/blob/main/docs/operate/compose.md#run-commands).
       render: text
