@@ -100,16 +100,27 @@ routes:
 	// Each file has an error in or next to a secret.
 	const upstream = `upstream: "http://127.0.0.1:1"`
 	for _, mistake := range []struct{ right, wrong string }{
-		{`secret: "` + secret, `secret: "${` + planted}, // an unclosed variable
-		{"-redis}", "-redis, db: x}"},                   // no number, next to the password
-		{adminToken, planted},                           // too short for a token
-		{"http://127.0.0.1:1/keys", "http://user:" + planted + "@127.0.0.1:1/keys"}, // a password in a URL
+		// An unclosed variable.
+		{`secret: "` + secret, `secret: "${` + planted},
+
+		// No number, next to the password.
+		{"-redis}", "-redis, db: x}"},
+
+		// Too short for a token, and for a key.
+		{adminToken, planted},
+		{planted + "-gossip-key", planted},
+
+		// A secret in a URL.
+		{"http://127.0.0.1:1/keys", "http://user:" + planted + "@127.0.0.1:1/keys"},
 		{upstream, `upstream: "http://user:` + planted + `@127.0.0.1:1"`},
-		{planted + "-gossip-key", planted}, // too short for a key
-		{redis.Addr().String(), "redis://:" + planted + "@redis:6379"},
-		{"auth_required: true", `request_headers: {set: {Authorization: "Bearer ` + planted + `\n"}}`},
 		{upstream, `upstream: "ftp://127.0.0.1:1/hooks/` + planted + `0123456789?key=` + planted + `0123456789"`},
-		{"password: ", "pasword: "}, // an unknown key with a secret value
+		{redis.Addr().String(), "redis://:" + planted + "@redis:6379"},
+
+		// A line break in a header.
+		{"auth_required: true", `request_headers: {set: {Authorization: "Bearer ` + planted + `\n"}}`},
+
+		// An unknown key with a secret value.
+		{"password: ", "pasword: "},
 		{"\nroutes:", "\nforward_auth: {url: \"http://gateway:" + planted + "@auth\"}\nroutes:"},
 	} {
 		before := node.Metrics().Sum("gateway_config_reload_failures_total")
