@@ -52,7 +52,7 @@ func testOwnFile(t *testing.T) {
 
 	// The log says which settings come from variables, without showing a secret.
 	log := docker(t, "logs", stack.containers("gateway")[0])
-	if !strings.Contains(log, `"redis.addrs":"REDIS_ADDR"`) {
+	if !strings.Contains(log, `"redis.addrs=$REDIS_ADDR"`) {
 		t.Errorf("the log does not say that redis.addrs comes from REDIS_ADDR:\n%s", log)
 	}
 	if strings.Contains(log, adminToken) {
