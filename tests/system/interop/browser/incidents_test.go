@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -56,8 +57,9 @@ routes:
 	return c, services
 }
 
-// send sends rate requests a second to all nodes until the test ends. If token is empty, they are anonymous.
-func (c *cluster) send(rate int, token string, paths ...string) {
+// send sends rate requests a second to all nodes, until the test calls stop or ends. If token is empty, they are
+// anonymous.
+func (c *cluster) send(rate int, token string, paths ...string) (stop func() harness.Results) {
 	ctx, cancel := context.WithCancel(context.Background())
 	load := harness.Load{Count: 100_000, Rate: rate, Token: token}
 	for _, path := range paths {
@@ -65,9 +67,17 @@ func (c *cluster) send(rate int, token string, paths ...string) {
 			load.URLs = append(load.URLs, n.URL(path))
 		}
 	}
+
+	var results harness.Results
 	var sending sync.WaitGroup
-	sending.Go(func() { load.Run(ctx) })
-	c.t.Cleanup(func() { cancel(); sending.Wait() })
+	sending.Go(func() { results = load.Run(ctx) })
+	stop = func() harness.Results {
+		cancel()
+		sending.Wait()
+		return results
+	}
+	c.t.Cleanup(func() { stop() })
+	return stop
 }
 
 // findOnFirstScreen waits until the verdict or one of its problems has both texts, and can be read without scrolling,
@@ -217,8 +227,9 @@ func TestSlownessIsOnTheFirstScreen(t *testing.T) {
 
 	redis := harness.StartRelay(t, harness.StartRedis(t).Addr)
 	// A backend is slow if it takes 4 times as long as its peers (slowFactor). A comparison needs 2 peers (minOthers).
+	const delay = 1500 * time.Millisecond
 	slow := harness.StartUpstream(t)
-	slow.Handle(func(http.ResponseWriter, *http.Request) { time.Sleep(1500 * time.Millisecond) })
+	slow.Handle(func(http.ResponseWriter, *http.Request) { time.Sleep(delay) })
 	routes := `
 routes:
   - path: /tiles/*
@@ -239,11 +250,12 @@ routes:
 	// Redis is slow above a quarter of its timeout (slowFraction), here 750 / 4 = 187.5 ms.
 	redis.SetFault(harness.Slow, 1) // every reply takes 200 ms
 	// Anonymous requests, 60 a second, give each node latencies to compare.
-	c.send(60, "", "/tiles/7")
+	stopSending := c.send(60, "", "/tiles/7")
 	time.Sleep(30 * time.Second) // slowAfter, which is 30 s for a backend and 15 s for Redis
 
 	p.findOnFirstScreen("Redis takes up to", "on 3 nodes")
-	p.findOnFirstScreen(slow.Addr+" (route /tiles/*) takes 1.5 s, and the others", "it gets few requests")
+	p.findOnFirstScreen(slow.Addr+" (route /tiles/*) takes", "it gets few requests")
+	problems := eval[string](p, `document.querySelector("#problems").innerText`)
 	p.waitFor("the slow backend's row", has(`[data-backend="`+slow.Addr+`"] .health-cell`, "slow"))
 	p.waitForMark("backend slow")
 	p.waitForMark("Redis slow")
@@ -256,6 +268,17 @@ routes:
 		if ready := n.Get("/ready"); ready.Status != http.StatusOK || strings.Contains(ready.Body, "degraded") {
 			t.Errorf("got %d and %s from /ready, want slowness not to affect it", ready.Status, ready.Body)
 		}
+	}
+
+	// The page shows what the backend really took, in tenths of a second. A busy machine adds to the delay, but no
+	// response took longer than the slowest that the clients saw.
+	figure := regexp.MustCompile(`takes (\d+\.\d) s, and the others`).FindStringSubmatch(problems)
+	if figure == nil {
+		t.Fatalf("got the problems %q, want the backend's latency in seconds", problems)
+	}
+	slowest := stopSending().Slowest().Took.Round(100 * time.Millisecond)
+	if got, err := time.ParseDuration(figure[1] + "s"); err != nil || got < delay || got > slowest {
+		t.Errorf("the page says that the backend takes %s s, want %s to %s", figure[1], delay, slowest)
 	}
 }
 
