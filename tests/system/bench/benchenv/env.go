@@ -138,6 +138,13 @@ func (e *Env) Build(pkg string) string {
 	return binary
 }
 
+// Build is like [Env.Build], for a benchmark that has no Env because its processes share all cores.
+func Build(tb testing.TB, pkg string) string {
+	tb.Helper()
+	e := &Env{tb: tb, dir: tb.TempDir(), binaries: map[string]string{}}
+	return e.Build(pkg)
+}
+
 // Go runs the go command in the root of the repository, on all cores, and returns its output.
 func (e *Env) Go(args ...string) string {
 	e.tb.Helper()
