@@ -63,7 +63,7 @@ func (c *Config) Notes() (notes []string) {
 	if c.isProduction && c.Server.Builtin.Metrics == "data" {
 		notes = append(notes, "/metrics is public. To move it to the admin port, set server.builtin.metrics: admin.")
 	}
-	return slices.Concat(notes, c.planNotes(), c.guardNotes())
+	return slices.Concat(notes, c.planNotes(), c.quotaNotes(), c.guardNotes())
 }
 
 // builtinWarnings warns if a load balancer cannot check the gateway's health: a route replaces /health or /ready, or
