@@ -108,8 +108,17 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.Rev
 		StaleDelay:             staleDNSDelay,
 		DistrustAfterDialError: true,
 	})
-	generation := new(atomic.Int64)
-	open := func() redis.UniversalClient { return connect(cfg, dial, resolver, generation, encryption) }
+	d := &dialer{
+		open:       dial,
+		encryption: encryption,
+		timeout:    cfg.dialTimeout(),
+		resolver:   resolver,
+		generation: new(atomic.Int64),
+	}
+	if d.open == nil {
+		d.open = resolver.Dialer(d.dialIP)
+	}
+	open := func() redis.UniversalClient { return connect(cfg, d) }
 
 	return &Client{
 		UniversalClient: open(),
@@ -119,7 +128,7 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.Rev
 		mode:            cfg.Mode,
 		addrs:           strings.Join(cfg.addresses(), ", "),
 		resolver:        resolver,
-		generation:      generation,
+		generation:      d.generation,
 		connectAgain:    open,
 	}, nil
 }
@@ -166,18 +175,8 @@ func (c *Client) LookupFailure() string {
 // raising that setting also gives a distant or busy Redis more time for handshakes.
 func (c Config) dialTimeout() time.Duration { return max(c.timeout(), minDialTimeout) }
 
-// connect returns the go-redis client for the configured mode. encryption is nil without TLS.
-func connect(
-	cfg Config, dial DialFunc, resolver *dns.Resolver, generation *atomic.Int64, encryption *tls.Config,
-) redis.UniversalClient {
-	// This timeout applies to dialing, and to each read and write on a connection. A call can have a shorter one, which
-	// is the deadline of its context.
-	timeout := cfg.dialTimeout()
-	if dial == nil {
-		dialer := &net.Dialer{Timeout: timeout, KeepAlive: keepAlive}
-		dial = resolver.Dialer(dialer.DialContext)
-	}
-
+// connect returns the go-redis client for the configured mode.
+func connect(cfg Config, d *dialer) redis.UniversalClient {
 	options := &redis.UniversalOptions{
 		Addrs:                    cfg.addresses(),
 		MasterName:               cfg.MasterName,
@@ -187,13 +186,13 @@ func connect(
 		Password:                 string(cfg.Password),
 		SentinelUsername:         cfg.SentinelUsername,
 		SentinelPassword:         string(cfg.SentinelPassword),
-		Dialer:                   safeDialer(dial, resolver, generation, encryption, timeout),
-		TLSConfig:                encryption,
+		Dialer:                   d.dial,
+		TLSConfig:                d.encryption,
 		MaxRetries:               -1,
 		DialerRetries:            1,
-		DialTimeout:              staleDNSDelay + 2*timeout, // for DNS, TCP and TLS
-		ReadTimeout:              timeout,
-		WriteTimeout:             timeout,
+		DialTimeout:              d.totalTimeout(),
+		ReadTimeout:              d.timeout,
+		WriteTimeout:             d.timeout,
 		PoolTimeout:              cfg.timeout(),
 		ContextTimeoutEnabled:    true,
 		PoolSize:                 MaxConns,
@@ -208,7 +207,7 @@ func connect(
 		failover := options.Failover()
 		// Dialing includes asking the sentinels for the master. Allow enough time to wait twice for a sentinel that
 		// hangs, to ask all sentinels, and to connect to the master.
-		failover.DialTimeout = 2*staleDNSDelay + 5*timeout
+		failover.DialTimeout = 2*staleDNSDelay + 5*d.timeout
 		return redis.NewFailoverClient(failover)
 
 	case ModeCluster:
@@ -227,53 +226,65 @@ func connect(
 	}
 }
 
-// safeDialer wraps dial. Its connections use TLS if encryption is not nil, reject replies that are too large, and are
-// closed when their host name is gone. They leave the pool once generation has changed.
-func safeDialer(
-	dial DialFunc, resolver *dns.Resolver, generation *atomic.Int64, encryption *tls.Config, timeout time.Duration,
-) DialFunc {
-	return func(ctx context.Context, network, addr string) (net.Conn, error) {
-		dialedIn := generation.Load()
-		conn, err := dial(ctx, network, addr)
+// dialer opens the connections of a client. They reject replies that are too large, and are closed when their host name
+// is gone. They leave the pool once generation has changed.
+type dialer struct {
+	open       DialFunc      // opens a connection without TLS
+	encryption *tls.Config   // nil without TLS
+	timeout    time.Duration // see [Config.dialTimeout]
+	resolver   *dns.Resolver
+	generation *atomic.Int64 // see [Client]
+}
+
+// dialIP opens a TCP connection to an address that needs no lookup.
+func (d *dialer) dialIP(ctx context.Context, network, addr string) (net.Conn, error) {
+	tcp := net.Dialer{Timeout: d.timeout, KeepAlive: keepAlive}
+	return tcp.DialContext(ctx, network, addr)
+}
+
+// dial is the [DialFunc] for go-redis.
+func (d *dialer) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	dialedIn := d.generation.Load()
+	conn, err := d.open(ctx, network, addr)
+	if err != nil {
+		return nil, err
+	}
+
+	discardUnsentOnClose(conn)
+	socket, isSocket := conn.(syscall.Conn)
+	conn = d.resolver.CloseWhenGone(addr, rawsock.Wrap(conn))
+
+	if d.encryption != nil {
+		conn, err = d.startTLS(ctx, conn, addr)
 		if err != nil {
 			return nil, err
 		}
-
-		discardUnsentOnClose(conn)
-		socket, isSocket := conn.(syscall.Conn)
-		conn = resolver.CloseWhenGone(addr, rawsock.Wrap(conn))
-
-		if encryption != nil {
-			conn, err = startTLS(ctx, conn, addr, encryption, timeout)
-			if err != nil {
-				return nil, err
-			}
-		}
-
-		checked := &replyChecker{Conn: conn}
-		if !isSocket {
-			return checked, nil // only in tests
-		}
-		return &socketConn{
-			Conn:      checked,
-			socket:    socket,
-			isTLS:     encryption != nil,
-			isRetired: func() bool { return generation.Load() != dialedIn },
-		}, nil
 	}
+
+	checked := &replyChecker{Conn: conn}
+	if !isSocket {
+		return checked, nil // only in tests
+	}
+	return &socketConn{
+		Conn:      checked,
+		socket:    socket,
+		isTLS:     d.encryption != nil,
+		isRetired: func() bool { return d.generation.Load() != dialedIn },
+	}, nil
 }
 
+// totalTimeout returns the timeout for DNS, TCP and TLS together.
+func (d *dialer) totalTimeout() time.Duration { return staleDNSDelay + 2*d.timeout }
+
 // startTLS runs the TLS handshake on a new connection to addr. If that fails, it closes the connection.
-func startTLS(
-	ctx context.Context, conn net.Conn, addr string, config *tls.Config, timeout time.Duration,
-) (net.Conn, error) {
-	config = config.Clone()
+func (d *dialer) startTLS(ctx context.Context, conn net.Conn, addr string) (net.Conn, error) {
+	config := d.encryption.Clone()
 	if config.ServerName == "" {
 		config.ServerName, _, _ = net.SplitHostPort(addr)
 	}
 	encrypted := tls.Client(conn, config)
 
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
 
 	if err := encrypted.HandshakeContext(ctx); err != nil {

@@ -1,7 +1,6 @@
 package redisclient
 
 import (
-	"crypto/tls"
 	"errors"
 	"io"
 	"net"
@@ -26,10 +25,10 @@ func TestClosedConnectionDeliversNoMoreCalls(t *testing.T) {
 
 	resolver := dns.NewResolver(dns.Options{Lookup: dns.System})
 	defer resolver.Close()
-	var noTLS *tls.Config
 	// The dialer of all connections to Redis. Its resolver and its generation counter play no part here.
-	dial := safeDialer(new(net.Dialer).DialContext, resolver, new(atomic.Int64), noTLS, testutil.Timeout)
-	client, err := dial(t.Context(), "tcp", listener.Addr().String())
+	d := &dialer{timeout: testutil.Timeout, resolver: resolver, generation: new(atomic.Int64)}
+	d.open = d.dialIP
+	client, err := d.dial(t.Context(), "tcp", listener.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
