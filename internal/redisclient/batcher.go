@@ -17,8 +17,9 @@ const (
 // worker collects the pending calls, sends them and waits for the replies. Meanwhile, another worker collects the calls
 // that arrive. No call is delayed to fill a batch.
 type Batcher[T any] struct {
-	send func(batch []T)
-	wake chan struct{} // holds a value while a worker should collect
+	client *Client
+	send   func(batch []T)
+	wake   chan struct{} // holds a value while a worker should collect
 
 	mu         sync.Mutex
 	pending    []T
@@ -26,8 +27,8 @@ type Batcher[T any] struct {
 }
 
 // NewBatcher returns a Batcher whose workers call send concurrently. send may change the slice, but must not keep it.
-func NewBatcher[T any](send func(batch []T)) *Batcher[T] {
-	return &Batcher[T]{send: send, wake: make(chan struct{}, 1)}
+func NewBatcher[T any](client *Client, send func(batch []T)) *Batcher[T] {
+	return &Batcher[T]{client: client, send: send, wake: make(chan struct{}, 1)}
 }
 
 // Run sends batches until ctx is canceled, with one worker for each of the [MinConns] connections.
@@ -44,7 +45,9 @@ func (b *Batcher[T]) Add(call T) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	if len(b.pending) >= maxPending {
+	// While the node is behind, it is not Redis that lets calls pile up. Their number is then bounded by the requests
+	// in progress, until the breaker opens.
+	if len(b.pending) >= maxPending && b.client.lag() == 0 {
 		return false
 	}
 

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 )
 
 // A batcher has one worker for each of the MinConns connections, which are 4. It never delays a call to fill a batch.
@@ -14,7 +15,7 @@ func TestBatcherSendsPendingCallsTogether(t *testing.T) {
 		var mu sync.Mutex
 		var batchSizes []int
 		redisReplies := make(chan struct{})
-		batcher := NewBatcher(func(batch []int) {
+		batcher := NewBatcher(&Client{lag: noLag}, func(batch []int) {
 			mu.Lock()
 			batchSizes = append(batchSizes, len(batch))
 			mu.Unlock()
@@ -45,7 +46,7 @@ func TestBatcherSendsPendingCallsTogether(t *testing.T) {
 
 func TestBatcherIsBounded(t *testing.T) {
 	t.Parallel()
-	batcher := NewBatcher(func([]int) {}) // does not run, so all calls stay pending
+	batcher := NewBatcher(&Client{lag: noLag}, func([]int) {}) // does not run, so all calls stay pending
 
 	for call := range maxPending {
 		if !batcher.Add(call) {
@@ -55,5 +56,17 @@ func TestBatcherIsBounded(t *testing.T) {
 
 	if batcher.Add(maxPending) {
 		t.Errorf("more than %d calls are pending", maxPending)
+	}
+}
+
+// A call that the batcher refuses is decided without Redis.
+func TestBatcherRefusesNoCallWhileTheNodeIsBehind(t *testing.T) {
+	t.Parallel()
+	batcher := NewBatcher(&Client{lag: behindFor(time.Hour)}, func([]int) {})
+
+	for call := range 2 * maxPending {
+		if !batcher.Add(call) {
+			t.Fatalf("call %d is refused", call+1)
+		}
 	}
 }

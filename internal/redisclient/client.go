@@ -32,7 +32,7 @@ const (
 	MinConns = 4
 	// MaxConns is the size of the connection pool. The gateway has four [Batcher]s (for rates, quotas, permits and
 	// lockouts) with MinConns workers each, and every worker needs a connection. If all workers are busy, a call that
-	// is not batched waits for a connection, but no longer than the timeout.
+	// is not batched waits for a connection.
 	MaxConns = 4 * MinConns
 
 	// minDialTimeout is the least time that a new connection gets, however short the timeout of a call is.
@@ -60,7 +60,7 @@ type Client struct {
 
 	// Prefix begins all keys. It includes the colon.
 	Prefix string
-	// Timeout is how long a request waits for a call.
+	// Timeout is how long a request waits for a call, unless this node is behind.
 	Timeout time.Duration
 	// SetupTimeout is the timeout for calls that no request waits for. It allows for a new connection with its
 	// handshakes.
@@ -69,6 +69,7 @@ type Client struct {
 	mode     string // see [Config.Mode]
 	addrs    string // the configured addresses, for error messages
 	resolver *dns.Resolver
+	lag      LagFunc
 
 	// generation is raised to retire all connections. Each finishes its current call, and is then replaced.
 	generation *atomic.Int64
@@ -80,14 +81,19 @@ type Client struct {
 type DialFunc func(ctx context.Context, network, addr string) (net.Conn, error)
 
 // New returns a client, or nil if the configuration has no address. It does not wait for Redis. If dial is nil, the
-// client opens ordinary TCP connections. The caller must call [Client.Close].
-func New(cfg Config, dial DialFunc) (*Client, error) {
-	return newClient(cfg, dial, dns.System, net.DefaultResolver.LookupAddr)
+// client opens ordinary TCP connections. If lag is nil, the node is never behind. The caller must call [Client.Close].
+func New(cfg Config, dial DialFunc, lag LagFunc) (*Client, error) {
+	return newClient(cfg, dial, lag, dns.System, net.DefaultResolver.LookupAddr)
 }
 
-func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.ReverseFunc) (*Client, error) {
+func newClient(
+	cfg Config, dial DialFunc, lag LagFunc, lookUp dns.LookupFunc, reverse dns.ReverseFunc,
+) (*Client, error) {
 	if !cfg.Enabled() {
 		return nil, nil // there is no Redis
+	}
+	if lag == nil {
+		lag = noLag
 	}
 
 	cfg, err := cfg.expandURL()
@@ -114,6 +120,7 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.Rev
 		timeout:    cfg.dialTimeout(),
 		resolver:   resolver,
 		generation: new(atomic.Int64),
+		lag:        lag,
 	}
 	if d.open == nil {
 		d.open = resolver.Dialer(d.dialIP)
@@ -128,6 +135,7 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc, reverse dns.Rev
 		mode:            cfg.Mode,
 		addrs:           strings.Join(cfg.addresses(), ", "),
 		resolver:        resolver,
+		lag:             lag,
 		generation:      d.generation,
 		connectAgain:    open,
 	}, nil
@@ -139,7 +147,7 @@ func (c *Client) replaceConns(ctx context.Context) error {
 	other := c.connectAgain()
 	defer other.Close()
 
-	ctx, cancel := context.WithTimeout(ctx, c.SetupTimeout)
+	ctx, cancel := c.WithTimeout(ctx, c.SetupTimeout)
 	defer cancel()
 
 	if err := other.Ping(ctx).Err(); err != nil {
@@ -171,11 +179,14 @@ func (c *Client) LookupFailure() string {
 	return strings.Join(failures, "; ")
 }
 
-// dialTimeout returns the timeout for each step of opening a connection. It is at least redis.timeout_ms, so that
-// raising that setting also gives a distant or busy Redis more time for handshakes.
+// dialTimeout returns the timeout for each step of opening a connection, and for each reply on it. It is at least
+// redis.timeout_ms, so that raising that setting also gives a distant or busy Redis more time for handshakes.
 func (c Config) dialTimeout() time.Duration { return max(c.timeout(), minDialTimeout) }
 
 // connect returns the go-redis client for the configured mode.
+//
+// The timeouts of go-redis cannot be extended while the node is behind, so they include maxPatience from the start.
+// The shorter timeouts of [dialer], [patientConn] and [Client.WithTimeout] are the ones that normally apply.
 func connect(cfg Config, d *dialer) redis.UniversalClient {
 	options := &redis.UniversalOptions{
 		Addrs:                    cfg.addresses(),
@@ -190,10 +201,10 @@ func connect(cfg Config, d *dialer) redis.UniversalClient {
 		TLSConfig:                d.encryption,
 		MaxRetries:               -1,
 		DialerRetries:            1,
-		DialTimeout:              d.totalTimeout(),
-		ReadTimeout:              d.timeout,
-		WriteTimeout:             d.timeout,
-		PoolTimeout:              cfg.timeout(),
+		DialTimeout:              d.totalTimeout() + maxPatience,
+		ReadTimeout:              d.timeout, // patientConn extends it
+		WriteTimeout:             d.timeout + maxPatience,
+		PoolTimeout:              cfg.timeout() + maxPatience,
 		ContextTimeoutEnabled:    true,
 		PoolSize:                 MaxConns,
 		MinIdleConns:             MinConns,
@@ -207,7 +218,7 @@ func connect(cfg Config, d *dialer) redis.UniversalClient {
 		failover := options.Failover()
 		// Dialing includes asking the sentinels for the master. Allow enough time to wait twice for a sentinel that
 		// hangs, to ask all sentinels, and to connect to the master.
-		failover.DialTimeout = 2*staleDNSDelay + 5*d.timeout
+		failover.DialTimeout = 2*staleDNSDelay + 5*d.timeout + maxPatience
 		return redis.NewFailoverClient(failover)
 
 	case ModeCluster:
@@ -234,16 +245,23 @@ type dialer struct {
 	timeout    time.Duration // see [Config.dialTimeout]
 	resolver   *dns.Resolver
 	generation *atomic.Int64 // see [Client]
+	lag        LagFunc
 }
 
 // dialIP opens a TCP connection to an address that needs no lookup.
 func (d *dialer) dialIP(ctx context.Context, network, addr string) (net.Conn, error) {
-	tcp := net.Dialer{Timeout: d.timeout, KeepAlive: keepAlive}
+	ctx, cancel := withTimeout(ctx, d.timeout, d.lag)
+	defer cancel()
+
+	tcp := net.Dialer{KeepAlive: keepAlive}
 	return tcp.DialContext(ctx, network, addr)
 }
 
 // dial is the [DialFunc] for go-redis.
 func (d *dialer) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	ctx, cancel := withTimeout(ctx, d.totalTimeout(), d.lag)
+	defer cancel()
+
 	dialedIn := d.generation.Load()
 	conn, err := d.open(ctx, network, addr)
 	if err != nil {
@@ -261,15 +279,15 @@ func (d *dialer) dial(ctx context.Context, network, addr string) (net.Conn, erro
 		}
 	}
 
-	checked := &replyChecker{Conn: conn}
+	patient := &patientConn{Conn: &replyChecker{Conn: conn}, lag: d.lag}
 	if !isSocket {
-		return checked, nil // only in tests
+		return patient, nil // only in tests
 	}
 	return &socketConn{
-		Conn:      checked,
-		socket:    socket,
-		isTLS:     d.encryption != nil,
-		isRetired: func() bool { return d.generation.Load() != dialedIn },
+		patientConn: patient,
+		socket:      socket,
+		isTLS:       d.encryption != nil,
+		isRetired:   func() bool { return d.generation.Load() != dialedIn },
 	}, nil
 }
 
@@ -284,7 +302,7 @@ func (d *dialer) startTLS(ctx context.Context, conn net.Conn, addr string) (net.
 	}
 	encrypted := tls.Client(conn, config)
 
-	ctx, cancel := context.WithTimeout(ctx, d.timeout)
+	ctx, cancel := withTimeout(ctx, d.timeout, d.lag)
 	defer cancel()
 
 	if err := encrypted.HandshakeContext(ctx); err != nil {

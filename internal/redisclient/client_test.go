@@ -25,7 +25,7 @@ func TestClientLeavesHungSentinel(t *testing.T) {
 	config.Mode = ModeSentinel
 	config.MasterName = "main"
 	config.Addrs = []string{first.addr, second.addr}
-	client, err := New(config, nil)
+	client, err := New(config, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -138,7 +138,7 @@ func TestLongTimeoutAlsoAppliesToConnecting(t *testing.T) {
 
 	// A new client begins to connect at once.
 	start := time.Now()
-	client, err := New(config, dial)
+	client, err := New(config, dial, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,7 +21,7 @@ func startClientWithDNS(
 	t *testing.T, config Config, lookUp func(context.Context, string) ([]netip.Addr, error),
 ) *Client {
 	t.Helper()
-	client, err := newClient(config, nil, lookUp, nil)
+	client, err := newClient(config, nil, nil, lookUp, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

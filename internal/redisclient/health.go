@@ -99,6 +99,8 @@ type HealthOptions struct {
 //  5. If Redis refuses calls, for example because it is full, each recovery attempt uses new connections. Its address
 //     may have passed to another server, which the old connections would never reach. A connection that works has no
 //     maximum age: the nodes would move at different times, and count on two servers meanwhile.
+//  6. The node's own delay is no failure of Redis. While the node is behind (see [LagFunc]), timeouts are extended by
+//     up to 3 s. So if Redis hangs at such a time, the breaker opens that much later.
 type Health struct {
 	HealthOptions
 
@@ -116,7 +118,7 @@ type Health struct {
 	opened    chan struct{} // receives a value when the breaker opens
 	isHurried atomic.Bool   // see [Health.EndBackoff]
 
-	// IsStalled uses these fields.
+	// IsStalled and isSilentSinceTimeout use these fields.
 	repliedAt atomic.Int64 // when Redis last replied, in time or not
 	lateAt    atomic.Int64 // when a request last waited for the whole timeout
 	waiting   atomic.Int64 // how many requests wait for a reply
@@ -229,8 +231,9 @@ func (h *Health) Failure() string {
 }
 
 // Await waits for the reply to a request's call, which is signaled on replied. It returns [ErrLate] if redis.timeout_ms
-// passes first, or the error of ctx if that is done first. timer must be stopped. Await resets it and stops it again,
-// so that the caller can reuse it.
+// passes first, or the error of ctx if that is done first. While this node is behind, it waits up to 3 s longer.
+//
+// timer must be stopped. Await resets it and stops it again, so that the caller can reuse it.
 func (h *Health) Await(ctx context.Context, replied <-chan struct{}, timer *time.Timer) error {
 	// Use a timer of its own rather than the deadline of ctx. A client can choose that deadline, and with a very short
 	// one could make Redis seem late and open the breaker.
@@ -240,14 +243,29 @@ func (h *Health) Await(ctx context.Context, replied <-chan struct{}, timer *time
 	h.waiting.Add(1)
 	defer h.waiting.Add(-1)
 
-	select {
-	case <-replied:
-		return nil
-	case <-timer.C:
-		return ErrLate
-	case <-ctx.Done():
-		return ctx.Err()
+	p := patience{lag: h.client.lag}
+	for {
+		select {
+		case <-replied:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-timer.C:
+		}
+
+		if h.isSilentSinceTimeout() || !p.remains() {
+			return ErrLate
+		}
+		timer.Reset(patienceStep)
 	}
+}
+
+// isSilentSinceTimeout reports whether a request has lately given up on Redis, and Redis has not replied to any call
+// since. Further requests then get no extension. Otherwise, each of the [FailuresToOpen] timeouts could take
+// maxPatience.
+func (h *Health) isSilentSinceTimeout() bool {
+	lateAt := h.lateAt.Load()
+	return lateAt > h.repliedAt.Load() && h.Now()-lateAt < int64(maxPatience)
 }
 
 // IsStalled reports whether Redis seems to hang, so that requests can skip their calls even before the breaker opens.

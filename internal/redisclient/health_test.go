@@ -51,7 +51,7 @@ func newTestBreaker(options breakerOptions) *testBreaker {
 	start := time.Now()
 	now := func() int64 { return int64(time.Since(start)) + 1 }
 
-	client := &Client{Timeout: testTimeout}
+	client := &Client{Timeout: testTimeout, lag: noLag}
 	client.connectAgain = func() redis.UniversalClient {
 		closed := redis.NewRing(&redis.RingOptions{})
 		_ = closed.Close()

@@ -26,6 +26,9 @@ const (
 	counterTTL = 7 * 24 * time.Hour
 	// probesPerExpire is the number of probes after which a running node renews the TTL of its counter.
 	probesPerExpire = 600
+
+	// minRoundTrip is the time of a probe that has taken no longer than the lag of the node. 0 would mean no reply.
+	minRoundTrip = time.Microsecond
 )
 
 // prober verifies that each master accepts writes and replies in time. It increments a counter for this node on each
@@ -46,7 +49,7 @@ type prober struct {
 
 // probe increments the counters on all masters concurrently, and reports whether any master has lost data.
 func (p *prober) probe(ctx context.Context) (lostData bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, p.client.SetupTimeout)
+	ctx, cancel := p.client.WithTimeout(ctx, p.client.SetupTimeout)
 	defer cancel()
 
 	keys, err := p.keys(ctx)
@@ -161,7 +164,7 @@ func findRedirect(ctx context.Context, pipe redis.Pipeliner, name string) error 
 }
 
 // increment increments a counter and returns its new value, or 0 if Redis has not replied, and the time that the call
-// took. It returns [ErrLate] if Redis is too slow.
+// took without the lag of this node. It returns [ErrLate] if Redis is too slow, and the node is not behind.
 //
 // It repeats a slow call once, because the first command on a new connection also waits for the handshakes. Otherwise
 // the breaker could stay open forever, although Redis is fast enough on established connections.
@@ -177,13 +180,15 @@ func (p *prober) increment(ctx context.Context, key string) (count int64, took t
 				count = 1
 			}
 		}
-		took = time.Since(start)
+		lag := p.client.lag()
+		took = max(time.Since(start)-lag, minRoundTrip)
 
 		if count%probesPerExpire == 1 {
 			p.client.Expire(ctx, key, counterTTL)
 		}
 
-		if err != nil || took <= p.client.Timeout {
+		// A call can lag several times, for example while it waits for a connection, so took can still be too long.
+		if err != nil || took <= p.client.Timeout || lag > 0 {
 			return count, took, err
 		}
 	}

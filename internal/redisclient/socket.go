@@ -20,7 +20,7 @@ func discardUnsentOnClose(conn net.Conn) {
 // check: before it uses an idle connection, it peeks at the socket, and replaces the connection if Redis has closed it
 // or has sent something.
 type socketConn struct {
-	net.Conn
+	*patientConn
 
 	socket     syscall.Conn
 	isTLS      bool
@@ -45,9 +45,9 @@ func (c *socketConn) SyscallConn() (syscall.RawConn, error) {
 	if c.isTLS && !c.hasWritten.Load() {
 		// A TLS 1.3 server sends session tickets after the handshake. go-redis would see these unread bytes when it
 		// peeks at an unused connection, and discard the connection as broken. So consume them with a short read. No
-		// command was sent yet, so the read cannot swallow a reply.
+		// command was sent yet, so the read cannot swallow a reply. It skips patientConn, because it always times out.
 		_ = c.SetReadDeadline(time.Now().Add(time.Millisecond))
-		_, _ = c.Read(make([]byte, 1))
+		_, _ = c.Conn.Read(make([]byte, 1))
 
 		// If a sentinel sends a ticket later, go-redis mistakes it for the start of a message. Without a deadline, it
 		// would wait for that message forever.

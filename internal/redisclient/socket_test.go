@@ -26,7 +26,7 @@ func TestClosedConnectionDeliversNoMoreCalls(t *testing.T) {
 	resolver := dns.NewResolver(dns.Options{Lookup: dns.System})
 	defer resolver.Close()
 	// The dialer of all connections to Redis. Its resolver and its generation counter play no part here.
-	d := &dialer{timeout: testutil.Timeout, resolver: resolver, generation: new(atomic.Int64)}
+	d := &dialer{timeout: testutil.Timeout, resolver: resolver, generation: new(atomic.Int64), lag: noLag}
 	d.open = d.dialIP
 	client, err := d.dial(t.Context(), "tcp", listener.Addr().String())
 	if err != nil {

@@ -89,7 +89,7 @@ func (s *Set) awaitRead(read *call) bool {
 // awaitEarlierCalls reports whether the calls that began before a read are confirmed in time. A background sync uses
 // another connection, so the read can overtake it, and then lacks the usage that it carries.
 func (s *Set) awaitEarlierCalls(read *call) bool {
-	ctx, cancel := context.WithTimeout(context.Background(), s.redis.Timeout)
+	ctx, cancel := s.redis.WithTimeout(context.Background(), s.redis.Timeout)
 	defer cancel()
 
 	for s.hasEarlierCharges(read) {

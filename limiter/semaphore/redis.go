@@ -115,7 +115,7 @@ func (s *Set) exchange(ctx context.Context, calls []*call) {
 		firstAnswer = 3 // the index in the reply; three counts come before the answers
 	)
 
-	ctx, cancel := context.WithTimeout(ctx, s.redis.SetupTimeout)
+	ctx, cancel := s.redis.WithTimeout(ctx, s.redis.SetupTimeout)
 	defer cancel()
 
 	sent := make([]redisclient.Call, len(calls))

@@ -346,7 +346,7 @@ func expectUsage(t *testing.T, node *harness.Node, want string) {
 func newRedisClient(t *testing.T, config redisclient.Config) *redisclient.Client {
 	t.Helper()
 	config.TimeoutMS = noTimeout
-	client, err := redisclient.New(config, nil)
+	client, err := redisclient.New(config, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -50,7 +50,7 @@ func startLimiter(t *testing.T, config redisclient.Config) *testLimiter {
 func startLimiterWithClock(t *testing.T, config redisclient.Config, now func() time.Time) *testLimiter {
 	t.Helper()
 	config.KeyPrefix = "rate:test" // redis_rate can read these keys
-	client, err := redisclient.New(config, nil)
+	client, err := redisclient.New(config, nil, nil)
 	if err != nil {
 		t.Fatalf("cannot use Redis: %v", err)
 	}

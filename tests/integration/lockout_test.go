@@ -39,7 +39,7 @@ func startLockout(t *testing.T, config redisclient.Config) *testLockout {
 func startLockoutWithDialer(t *testing.T, config redisclient.Config, dial redisclient.DialFunc) *testLockout {
 	t.Helper()
 	config.KeyPrefix = "rate:test"
-	client, err := redisclient.New(config, dial)
+	client, err := redisclient.New(config, dial, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

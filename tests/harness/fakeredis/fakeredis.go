@@ -38,6 +38,7 @@ type state struct {
 	mu      sync.Mutex
 	refuses bool
 	clock   atomic.Int64 // offset from the bubble's clock, in nanoseconds
+	lag     atomic.Int64 // of the clients, in nanoseconds
 	scripts atomic.Int64
 	clients []*redisclient.Client
 }
@@ -77,7 +78,7 @@ func (r *Server) Scripts() int { return int(r.scripts.Load()) }
 
 // Connect returns the client of a node. It is closed with the test. See [NewClient] for its settings.
 func (r *Server) Connect(password secret.String) *redisclient.Client {
-	client := NewClient(password, r.dial)
+	client := newClient(password, r.dial, func() time.Duration { return time.Duration(r.lag.Load()) })
 	r.clients = append(r.clients, client)
 	return client
 }
@@ -85,11 +86,15 @@ func (r *Server) Connect(password secret.String) *redisclient.Client {
 // NewClient returns the client of a node that connects with dial. It has the default timeout of 50 ms, and the key
 // prefix "rate:test".
 func NewClient(password secret.String, dial redisclient.DialFunc) *redisclient.Client {
+	return newClient(password, dial, nil)
+}
+
+func newClient(password secret.String, dial redisclient.DialFunc, lag redisclient.LagFunc) *redisclient.Client {
 	cfg := redisclient.DefaultConfig()
 	cfg.Addrs = []string{"redis.test:6379"}
 	cfg.Password = password
 	cfg.KeyPrefix = "rate:test" // redis_rate can read these keys
-	client, err := redisclient.New(cfg, dial)
+	client, err := redisclient.New(cfg, dial, lag)
 	if err != nil {
 		panic(err)
 	}
@@ -160,6 +165,21 @@ func (r *Server) HoldReplies() (release func()) {
 		r.Replies(nil)
 		close(released)
 	})
+}
+
+// SetLag plays nodes that are short of CPU: they read each reply this late, and know that it is their own lag. It
+// replaces the fault for replies.
+func (r *Server) SetLag(lag time.Duration) {
+	r.lag.Store(int64(lag))
+	r.Replies(Delay(lag))
+}
+
+// Delay returns a [Fault] that delays all data.
+func Delay(d time.Duration) Fault {
+	return func(b []byte) ([]byte, bool) {
+		time.Sleep(d)
+		return b, true
+	}
 }
 
 // Lose is a [Fault] that drops all data.

@@ -97,6 +97,7 @@ type gateway struct {
 	*bubble
 
 	log      testutil.Buffer
+	limiter  *limiter.Limiter
 	limits   *limits.Enforcer
 	pipeline *pipeline.Pipeline
 	server   *server.Server
@@ -159,16 +160,16 @@ func (g *gateway) buildPipeline(cfg *config.Config, registry *prometheus.Registr
 	if g.redis != nil {
 		options.Redis = g.redis()
 	}
-	rates := limiter.New(options)
+	g.limiter = limiter.New(options)
 	jwtKeys := keys.New(keys.Options{Log: log, Registerer: registry})
-	g.limits = limits.NewEnforcer(rates, nil, log, time.Now)
+	g.limits = limits.NewEnforcer(g.limiter, nil, log, time.Now)
 	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Dial: g.upstream.Dial})
 	responses := cache.New(cache.Options{
 		MaxBytes:      cfg.Server.MaxCacheBytes,
 		IsClientError: pipeline.IsClientError,
 		Log:           log,
 	})
-	for _, stop := range []func(){rates.Close, g.limits.Close, jwtKeys.Close, backends.Close, responses.Close} {
+	for _, stop := range []func(){g.limiter.Close, g.limits.Close, jwtKeys.Close, backends.Close, responses.Close} {
 		g.Cleanup(stop)
 	}
 
