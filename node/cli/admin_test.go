@@ -245,7 +245,7 @@ routes:
 		`  no Redis on node \S+, .*`+redis.Addr+`.*refused\n`+
 		`  the reload has failed on node \S+: routes\S*: must be .* \(line 1\)\n`+
 		`  backend \S+ fails its health check \(route \S+\): .*refused\n`+
-		`\nNODE .*\n.* rejected `)
+		maybeShortOfCPU+`\nNODE .*\n.* rejected `)
 	admin.await("status --json", exitFailure, `"problems": \[\s+\{\s+"kind": "node"`)
 	admin.await("events", exitOK, ` node +\S+ `)
 }
@@ -273,7 +273,7 @@ routes:
 	admin.await("refusals", exitOK, `CAUSE\n\S+ +[56] +401 +127.0.0.1 +authentication is required `+
 		`+GET \S+/a/\*\*\* +routes\[0\].auth_required +no credentials.*\n$`)
 	admin.await("status", exitOK, `^ok: 2 nodes, 2 routes\n`+
-		`note: route /a/\* answers 6 of 6 requests with 4xx: 401 no credentials.*\n\n`)
+		`note: route /a/\* answers 6 of 6 requests with 4xx: 401 no credentials.*\n`+maybeShortOfCPU+`\n`)
 
 	// A refusal names its route by an index, under which the operator can look it up.
 	admin.succeeds("get /routes/0", `"auth_required": true`)
@@ -287,3 +287,6 @@ func TestUnknownCertificateAuthorityOfTheAdminPortSaysWhatToSet(t *testing.T) {
 
 	expectOutput(t, exitFailure, "cannot reach .*SSL_CERT_FILE", "status", "--admin", private.URL)
 }
+
+// maybeShortOfCPU matches the last note of gateway status on a busy machine, and nothing on a quiet one.
+const maybeShortOfCPU = `(note: .* short of CPU.*\n)?`

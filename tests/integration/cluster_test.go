@@ -89,6 +89,7 @@ routes:
 		return rps > 0 && p99 > 0 && member["mode"] == "redis" && member["redis_ms"] != nil
 	})
 
+	delete(member, "cpu_lag_ms") // it is there only on a busy machine
 	wantFields := []string{
 		"address", "config", "draining", "drifted", "errors_5xx", "health_score", "history", "mode", "name", "p99_ms",
 		"redis_ms", "responses_4xx", "rps", "uptime_s", "version",

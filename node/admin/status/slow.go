@@ -50,6 +50,31 @@ func slowRedisProblems(view *View) []Problem {
 	return []Problem{{Kind: "redis", Text: text, Cause: cause + " (" + strings.Join(times, ", ") + ")"}}
 }
 
+// cpuNotes returns one note for all members that are short of CPU. That is no degradation, because their limits stay
+// exact, and because any stranger can cause it.
+func cpuNotes(view *View) []Problem {
+	var names []string
+	var longest float64
+	for _, m := range view.Members {
+		if m.CPULagMS > 0 {
+			names = append(names, m.Name)
+			longest = max(longest, m.CPULagMS)
+		}
+	}
+
+	cause := "each step of a request waits up to " + FormatMS(longest) + " for it; " +
+		"add CPU or nodes, unless a client causes it"
+	switch len(names) {
+	case 0:
+		return nil
+	case 1:
+		return []Problem{{Kind: "node", Subject: names[0], Text: "node " + names[0] + " is short of CPU", Cause: cause}}
+	}
+
+	text := fmt.Sprintf("%d nodes are short of CPU (%s)", len(names), joinFirst(names))
+	return []Problem{{Kind: "node", Text: text, Cause: cause}}
+}
+
 // slowBackendProblems lists the slow backends, unless they already have one of the listed problems.
 func slowBackendProblems(view *View, listed []Problem) (problems []Problem) {
 	for _, b := range view.Backends {

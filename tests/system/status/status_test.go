@@ -262,8 +262,8 @@ routes:
 	c.send(crowd{path: "/a", rate: 6})
 	c.send(crowd{path: "/wp-login.php", rate: 1})
 	time.Sleep(10 * time.Second)
-	if got := c.status(0); strings.Contains(got, "note") {
-		t.Errorf("beside a scanner: got %s, want no note", got)
+	if got := c.status(0); strings.Contains(got, "match no route") {
+		t.Errorf("beside a scanner: got %s, want no note about it", got)
 	}
 
 	// A reload renames the route, so now no request matches.
