@@ -73,6 +73,8 @@ type Conn struct {
 	// uncounted remembers limitKey while StayOpen exempts the connection from the limit, so that EndRequest can count
 	// it again.
 	uncounted netip.Addr
+	// isOverLimit means that an HTTP/2 stream gets a 429, because its client has too many connections.
+	isOverLimit bool
 
 	verifiedClient atomic.Pointer[verifiedClient] // see [Conn.ClientCertificate]
 

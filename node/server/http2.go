@@ -57,15 +57,39 @@ func (c http2Conn) Read(b []byte) (int, error) {
 	return c.Conn.Conn.Read(b)
 }
 
-// serveStream handles one HTTP/2 request. Until its response is sent, the stream counts as one connection toward
-// max_connections_per_client. Otherwise, a client that does not read could keep any number of responses in memory.
-func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
+// admitStream counts an HTTP/2 request as one connection toward max_connections_per_client, until its response is sent.
+// Otherwise, a client that does not read could keep any number of responses in memory.
+//
+// It runs before the request has a goroutine, so that the limit bounds those too. One read can hold 100 requests.
+func (s *Server) admitStream(stream *h2.Stream) bool {
 	conn := &Conn{
 		Conn:     stream,
 		listener: s.listener,
 		stream:   stream,
 		ip:       stream.Conn().(http2Conn).ip,
 	}
+	stream.UserValue = conn
+
+	if s.listener.count(conn) {
+		stream.AfterResponse(func() { s.listener.uncount(conn) })
+		return true
+	}
+
+	// A 429 also stays in memory if the client does not read it. So once maxRejecting of them are in progress, the
+	// stream is refused instead.
+	select {
+	case s.listener.rejects.sem <- struct{}{}:
+		conn.isOverLimit = true
+		stream.AfterResponse(func() { <-s.listener.rejects.sem })
+		return true
+	default:
+		return false
+	}
+}
+
+// serveStream handles one HTTP/2 request that admitStream has admitted.
+func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
+	conn := stream.UserValue.(*Conn)
 	stream.OnAbort(conn.disconnect.abort)
 
 	// Attach the connection to ctx, without a logger. fasthttp recognizes TLS by the methods of tlsConn.
@@ -79,20 +103,10 @@ func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 
 	ctx.Response.Header.SetNoDefaultContentType(true) // as fasthttp does for HTTP/1.1
 
-	if !s.listener.count(conn) {
-		select {
-		case s.listener.rejects.sem <- struct{}{}:
-			stream.AfterResponse(func() { <-s.listener.rejects.sem })
-			s.respondInvalid(ctx, problem.TooManyConnections)
-		default:
-			// A 429 also stays in memory if the client does not read it. So once maxRejecting of them are in progress,
-			// reset the stream instead.
-			stream.Refuse()
-			TrimAfterResponse(ctx)
-		}
+	if conn.isOverLimit {
+		s.respondInvalid(ctx, problem.TooManyConnections)
 		return
 	}
-	stream.AfterResponse(func() { s.listener.uncount(conn) })
 
 	if stream.IsTooLarge() {
 		s.respondInvalid(ctx, problem.HeadersTooLarge)

@@ -212,6 +212,7 @@ func (s *Server) newHTTP2Server(opts Options) *h2.Server {
 	}
 
 	return &h2.Server{
+		Admit:      s.admitStream,
 		Handler:    s.serveStream,
 		MaxStreams: opts.MaxConns,
 		ClientOf:   clientBehindProxy,

@@ -31,6 +31,10 @@ const (
 type Server struct {
 	// Handler responds to a request. It may run for many streams of a connection at the same time.
 	Handler func(*Stream, *fasthttp.RequestCtx)
+	// Admit decides whether a request gets a goroutine and its Handler. If not, the stream is reset with
+	// REFUSED_STREAM, which tells the client that it can safely retry. Admit runs in the reader of the connection, and
+	// must not block. If it is nil, all requests are admitted.
+	Admit func(*Stream) bool
 	// Limits returns the limits for a new connection.
 	Limits func() Limits
 	// MaxStreams returns how many streams all connections can have together. Further streams are rejected before their

@@ -212,6 +212,12 @@ func (c *serverConn) openStream(id uint32) error {
 // that goroutine's stack has already grown.
 func (c *serverConn) startHandlers() {
 	for _, s := range c.unstarted {
+		if c.server.Admit != nil && !c.server.Admit(s) {
+			s.reset(refusedStream)
+			s.finish()
+			continue
+		}
+
 		select {
 		case c.server.next <- s:
 		default:

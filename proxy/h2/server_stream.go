@@ -23,6 +23,9 @@ const lingerTime = 500 * time.Millisecond
 type Stream struct {
 	stream
 
+	// UserValue is passed from [Server.Admit] to [Server.Handler]. This package does not use it.
+	UserValue any
+
 	serverConn *serverConn
 	guard      *floodGuard // its client's flood protection
 	requestCtx *fasthttp.RequestCtx
@@ -64,11 +67,8 @@ func (s *Stream) OnAbort(f func()) {
 }
 
 // AfterResponse calls f when the response was sent, or has failed. That can be long after the handler has returned.
-// Only the handler may call it.
+// Only the handler may call it, or [Server.Admit] if it admits the request.
 func (s *Stream) AfterResponse(f func()) { s.afterSend = f }
-
-// Refuse resets the stream with REFUSED_STREAM, which tells the client that it can safely retry the request.
-func (s *Stream) Refuse() { s.reset(refusedStream) }
 
 //nolint:gochecknoglobals // a pool holds no state
 var contextPool = sync.Pool{New: func() any { return new(fasthttp.RequestCtx) }}
@@ -97,9 +97,6 @@ func (s *Stream) run() {
 		s.reset(internalError)
 	}
 
-	if s.afterSend != nil {
-		s.afterSend()
-	}
 	s.finish()
 
 	_ = panics.Catch(&c.server.Log, "", func() error {
@@ -281,6 +278,9 @@ func (s *Stream) linger() {
 // finish closes the stream, so that it no longer counts toward the limits on concurrent streams. run calls it before it
 // cleans up the request, because the cleanup may take long.
 func (s *Stream) finish() {
+	if s.afterSend != nil {
+		s.afterSend()
+	}
 	s.serverConn.server.streams.Add(-1)
 
 	s.conn.mu.Lock()
