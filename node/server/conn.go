@@ -60,7 +60,8 @@ type Conn struct {
 	timed    timedSocket    // the socket with the write timeout
 	records  *recordBatcher // the layer below TLS, or nil without TLS
 
-	ip netip.Addr // client address
+	ip        netip.Addr // client address
+	turnstile *turnstile // of the client; nil for a trusted proxy and for an HTTP/2 stream
 
 	// hasUnknownClient means that a load balancer has sent a PROXY protocol header without a client address. Then ip is
 	// the load balancer's, which may be a trusted proxy. But X-Forwarded-For comes from the client, and must not be
@@ -231,6 +232,10 @@ func (c *Conn) onState(state fasthttp.ConnState) {
 		// Read, which clears the flag.
 		c.isPipelined = true
 	case fasthttp.StateActive:
+		if c.isPipelined {
+			c.turnstile.pass()
+		}
+
 		// The timeout of a connection's first request is already running.
 		if c.idle {
 			c.idle = false

@@ -4,6 +4,7 @@
 // What it adds to fasthttp:
 //
 //   - It limits the connections of each client, and the total by the available memory and file descriptors.
+//   - It shares the CPU between client addresses, and not between connections; see turnstile.
 //   - Idle connections release their buffers, so that 10,000 of them cost little memory.
 //   - It notices within seconds that a client has disconnected while its request is in progress.
 //   - It parses each request once, see [Request], and rejects ambiguous ones (request smuggling).

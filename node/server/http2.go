@@ -103,10 +103,12 @@ func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 
 	ctx.Response.Header.SetNoDefaultContentType(true) // as fasthttp does for HTTP/1.1
 
+	// The 429 does not wait at the turnstile, because all clients share the permits for such responses.
 	if conn.isOverLimit {
 		s.respondInvalid(ctx, problem.TooManyConnections)
 		return
 	}
+	conn.carrier().turnstile.pass()
 
 	if stream.IsTooLarge() {
 		s.respondInvalid(ctx, problem.HeadersTooLarge)

@@ -66,8 +66,9 @@ type listener struct {
 
 	mu          sync.Mutex // guards the fields below
 	open        map[*Conn]struct{}
-	parked      map[*Conn]struct{} // idle connections without buffers, see [Conn]
-	closingIdle bool               // set at shutdown: idle connections are closed instead of parked
+	parked      map[*Conn]struct{}        // idle connections without buffers, see [Conn]
+	turnstiles  map[netip.Addr]*turnstile // of the clients with open connections
+	closingIdle bool                      // set at shutdown: idle connections are closed instead of parked
 }
 
 // port is the [net.Listener] that fasthttp accepts connections from. When the process runs out of file descriptors, it
@@ -144,8 +145,8 @@ func (p *port) Accept() (net.Conn, error) {
 // newConn wraps an accepted socket and starts tracking it. If the client has too many connections, it rejects the
 // socket and returns nil.
 //
-// From the socket up, the layers are timedSocket, proxiedConn (behind a load balancer), recordBatcher and tlslimit.Conn
-// (with TLS), and Conn.
+// From the socket up, the layers are timedSocket, proxiedConn (behind a load balancer), fairConn, recordBatcher and
+// tlslimit.Conn (with TLS), and Conn.
 func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn {
 	conn := &Conn{socket: socket, listener: l, ip: netip.IPv4Unspecified()}
 	if addr, ok := socket.RemoteAddr().(*net.TCPAddr); ok {
@@ -172,8 +173,11 @@ func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn 
 	l.mu.Unlock()
 
 	if l.acceptsProxyHeader != nil && l.acceptsProxyHeader(conn.ip) {
-		conn.Conn = &proxiedConn{Conn: conn.Conn, conn: conn}
+		conn.Conn = &proxiedConn{Conn: conn.Conn, conn: conn} // it joins a turnstile when it knows the client
+	} else {
+		l.joinTurnstile(conn)
 	}
+	conn.Conn = &fairConn{Conn: conn.Conn, conn: conn}
 
 	if tlsConfig == nil {
 		return conn
@@ -242,6 +246,9 @@ func (l *listener) untrack(conn *Conn) {
 	l.mu.Lock()
 	_, wasOpen := l.open[conn]
 	delete(l.open, conn)
+	if wasOpen {
+		l.leaveTurnstileLocked(conn)
+	}
 	l.mu.Unlock()
 
 	if wasOpen {

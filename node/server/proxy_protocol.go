@@ -72,5 +72,6 @@ func (c *proxiedConn) readHeader() error {
 	if !c.conn.listener.count(c.conn) {
 		return io.EOF
 	}
+	c.conn.listener.joinTurnstile(c.conn)
 	return nil
 }

@@ -245,6 +245,7 @@ func (s *Server) newListener(opts Options) *listener {
 		closeIdleHTTP2: s.http2.CloseIdle,
 		open:           map[*Conn]struct{}{},
 		parked:         map[*Conn]struct{}{},
+		turnstiles:     map[netip.Addr]*turnstile{},
 	}
 }
 

@@ -1,0 +1,85 @@
+package server
+
+import (
+	"net"
+	"net/netip"
+	"runtime"
+)
+
+// turnstile keeps one client address from filling the run queue of Go's scheduler.
+//
+// The scheduler shares the CPU between goroutines, and has no priorities. So a client with 2,000 busy connections would
+// get 2,000 shares, and other clients and the replies of Redis would wait behind all of them. With the turnstile, only
+// a few of its goroutines at a time enter the run queue with new work. The others sleep. That is fair queuing by
+// address, and it refuses nothing: on a node with free CPU, the run queue is empty, and passing takes no time.
+//
+// New work is each read from the socket, and each request that has shared its read with others: a pipelined request or
+// an HTTP/2 stream.
+type turnstile struct {
+	client  netip.Addr    // see [Options.LimitAddr]
+	permits chan struct{} // a semaphore with one permit for each core, so that a single client can use them all
+	conns   int           // how many connections use the turnstile; the mutex of the listener guards it
+}
+
+// pass waits for the client's earlier work to pass, and then for the goroutines that are ready to run. A nil turnstile
+// does not wait.
+func (t *turnstile) pass() {
+	if t == nil {
+		return
+	}
+
+	t.permits <- struct{}{}
+	runtime.Gosched()
+	<-t.permits
+}
+
+// joinTurnstile gives an open connection the turnstile of its client. A trusted proxy has none, because the bytes on
+// its connections are from many clients.
+func (l *listener) joinTurnstile(conn *Conn) {
+	client := l.limits.addr(conn.ip)
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	if _, isOpen := l.open[conn]; !isOpen || !client.IsValid() {
+		return
+	}
+
+	t := l.turnstiles[client]
+	if t == nil {
+		t = &turnstile{client: client, permits: make(chan struct{}, runtime.GOMAXPROCS(0))}
+		l.turnstiles[client] = t
+	}
+	t.conns++
+	conn.turnstile = t
+}
+
+// leaveTurnstileLocked undoes joinTurnstile. It deletes the turnstile with the last connection of its client.
+func (l *listener) leaveTurnstileLocked(conn *Conn) {
+	t := conn.turnstile
+	if t == nil {
+		return
+	}
+
+	t.conns--
+	if t.conns == 0 {
+		delete(l.turnstiles, t.client)
+	}
+}
+
+// fairConn passes the turnstile of its client after each read, because what was read causes work. It sits below TLS, so
+// that handshakes count too.
+type fairConn struct {
+	net.Conn
+
+	conn *Conn
+}
+
+// Read implements [net.Conn].
+func (c *fairConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if n > 0 {
+		c.conn.turnstile.pass()
+	}
+	return n, err
+}
