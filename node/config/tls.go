@@ -57,9 +57,9 @@ func (c ACME) Validate() error {
 	return errors.Join(problems...)
 }
 
-// IsHTTPChallenge reports whether a request without TLS is an HTTP-01 challenge for one of the domains.
-func (c ACME) IsHTTPChallenge(domain, path string) bool {
-	return strings.HasPrefix(path, "/.well-known/acme-challenge/") && slices.Contains(c.Domains, domain)
+// MayBeHTTPChallenge reports whether a request without TLS can be an HTTP-01 challenge for this node or another one.
+func (c ACME) MayBeHTTPChallenge(path string) bool {
+	return len(c.Domains) > 0 && strings.HasPrefix(path, "/.well-known/acme-challenge/")
 }
 
 // validateACME checks what other sections must contain for automatic certificates.

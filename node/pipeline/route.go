@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -189,9 +190,11 @@ func (req *request) respondOnHTTPPort() (responded bool, err error) {
 	}
 
 	host, _ := header.SplitHost(strings.ToLower(req.Client.Host))
-	if server.TLS.ACME.IsHTTPChallenge(host, req.Path) {
-		req.label = labelHTTPPort
-		return true, req.respondToACMEChallenge(host)
+	if server.TLS.ACME.MayBeHTTPChallenge(req.Path) {
+		if responded, err := req.respondToACMEChallenge(host); responded {
+			req.label = labelHTTPPort
+			return true, err
+		}
 	}
 
 	// A trusted proxy that terminates TLS forwards https requests as plain HTTP. Redirecting them would cause an
@@ -225,18 +228,24 @@ func (req *request) respondOnHTTPPort() (responded bool, err error) {
 
 // respondToACMEChallenge answers an ACME HTTP-01 challenge, which proves to a certificate authority that the gateway
 // serves the host.
-func (req *request) respondToACMEChallenge(host string) error {
-	if req.assumes("the ACME challenge is in progress") {
-		return nil
+//
+// During a rolling restart, the challenge can be for a domain that only another node has yet. If no node expects a
+// challenge for a foreign domain, the request goes on, because an upstream may order certificates too.
+func (req *request) respondToACMEChallenge(host string) (responded bool, err error) {
+	isOwnDomain := slices.Contains(req.snapshot.Config.Server.TLS.ACME.Domains, host)
+	if req.dryRun != nil {
+		return isOwnDomain && req.assumes("the ACME challenge is in progress"), nil
 	}
 
 	answer, err := req.pipeline.options.HTTPChallenge(req.ctx, host, req.Path)
-	if err != nil {
-		return problem.NoRoute.Because("%v", err)
+	switch {
+	case err == nil:
+		req.response.target.SetBodyString(answer)
+		return true, nil
+	case isOwnDomain:
+		return true, problem.NoRoute.Because("%v", err)
 	}
-
-	req.response.target.SetBodyString(answer)
-	return nil
+	return false, nil
 }
 
 func (req *request) queryWithKey() string { return req.credentials.restoreKey(req.Query) }

@@ -25,14 +25,14 @@ import (
 // can answer, because the answer depends only on the challenge's token and the account key, and all nodes share both.
 type authority struct {
 	email         string
-	store         *store
+	tokens        *tokens
 	client        *acme.Client
 	challengeType string
 }
 
 // newAuthority returns an ACME client. It derives the account key from the cluster key, so that all nodes use the same
 // account.
-func newAuthority(opts Options, s *store, clusterKey secret.String) (*authority, error) {
+func newAuthority(opts Options, t *tokens, clusterKey secret.String) (*authority, error) {
 	const p256KeyBytes = 32
 
 	seed, err := hkdf.Key(sha256.New, []byte(clusterKey), nil, "account", p256KeyBytes)
@@ -62,7 +62,7 @@ func newAuthority(opts Options, s *store, clusterKey secret.String) (*authority,
 	if opts.HasHTTPPort {
 		challengeType = overHTTP
 	}
-	return &authority{email: opts.Email, store: s, client: client, challengeType: challengeType}, nil
+	return &authority{email: opts.Email, tokens: t, client: client, challengeType: challengeType}, nil
 }
 
 // order obtains a new certificate for the domain from the certificate authority. This takes seconds, sometimes minutes.
@@ -129,7 +129,7 @@ func (a *authority) passChallenge(ctx context.Context, domain, url string) error
 	challenge := authorization.Challenges[i]
 
 	// Store the token first, because the challenge can arrive at any node.
-	if err := a.store.put(ctx, tokenName(domain), []byte(challenge.Token)); err != nil {
+	if err := a.tokens.put(ctx, domain, challenge.Token); err != nil {
 		return err
 	}
 	if _, err := a.client.Accept(ctx, challenge); err != nil {

@@ -22,21 +22,9 @@ func IsChallenge(hello *tls.ClientHelloInfo) bool {
 	return len(hello.SupportedProtos) == 1 && hello.SupportedProtos[0] == ChallengeProtocol
 }
 
-// tokenName returns the name under which the store keeps the challenge token for a domain.
-func tokenName(domain string) string { return "token " + domain }
-
-// token returns the token of the last challenge for a domain.
-func (a *authority) token(ctx context.Context, domain string) (string, error) {
-	text, err := a.store.get(ctx, tokenName(domain))
-	if err == nil && text == nil {
-		err = fmt.Errorf("no challenge is expected for %q", domain)
-	}
-	return string(text), err
-}
-
 // answerTLS returns the special certificate that answers a tls-alpn-01 challenge (RFC 8737).
 func (a *authority) answerTLS(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-	token, err := a.token(hello.Context(), hello.ServerName)
+	token, err := a.tokens.get(hello.Context(), hello.ServerName)
 	if err != nil {
 		return nil, err
 	}
@@ -48,7 +36,7 @@ func (a *authority) answerTLS(hello *tls.ClientHelloInfo) (*tls.Certificate, err
 // path does not have the token of the domain's latest challenge, or if the store cannot be read.
 func (m *Manager) HTTPChallenge(ctx context.Context, domain, path string) (string, error) {
 	a := m.authority.Load()
-	token, err := a.token(ctx, domain)
+	token, err := a.tokens.get(ctx, domain)
 	if err != nil {
 		return "", err
 	}

@@ -51,6 +51,7 @@ const (
 type Manager struct {
 	options   Options
 	store     *store
+	tokens    *tokens
 	authority atomic.Pointer[authority] // replaced by UseKey
 
 	// order gets a new certificate from the authority. Tests replace it.
@@ -88,6 +89,7 @@ func New(opts Options) (*Manager, error) {
 		store:        &store{values: opts.Values, locks: opts.Locks, authority: opts.DirectoryURL},
 		certificates: map[string]*tls.Certificate{},
 	}
+	m.tokens = newTokens(m.store)
 	m.order = func(ctx context.Context, domain string) (*tls.Certificate, error) {
 		return m.authority.Load().order(ctx, domain)
 	}
@@ -107,7 +109,7 @@ func New(opts Options) (*Manager, error) {
 // UseKey switches to the ACME account that is derived from a new cluster key. After an error, the old account stays in
 // use.
 func (m *Manager) UseKey(key secret.String) error {
-	a, err := newAuthority(m.options, m.store, key)
+	a, err := newAuthority(m.options, m.tokens, key)
 	if err != nil {
 		return err
 	}

@@ -52,20 +52,20 @@ func (s *store) put(ctx context.Context, name string, value []byte) error {
 	return s.values.Put(ctx, s.fullName(name), value)
 }
 
-// lock tries to take the lock for a domain, which expires after d. It returns false if the lock is taken, or if the
+// lock tries to take the lock with this name, which expires after d. It returns false if the lock is taken, or if the
 // store cannot be reached.
-func (s *store) lock(ctx context.Context, domain string, d time.Duration) bool {
+func (s *store) lock(ctx context.Context, name string, d time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 
-	locked, err := s.locks.Lock(ctx, s.fullName(domain), d)
+	locked, err := s.locks.Lock(ctx, s.fullName(name), d)
 	return err == nil && locked
 }
 
-// unlock releases the lock for a domain. It takes no context, because it must also work while the node is stopping.
-func (s *store) unlock(domain string) {
+// unlock releases the lock with this name. It takes no context, because it must also work while the node is stopping.
+func (s *store) unlock(name string) {
 	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
 	defer cancel()
 
-	_ = s.locks.Unlock(ctx, s.fullName(domain)) // if this fails, the lock expires by itself
+	_ = s.locks.Unlock(ctx, s.fullName(name)) // if this fails, the lock expires by itself
 }

@@ -58,13 +58,13 @@ func TestNamesInTheStore(t *testing.T) {
 	certificates := &store{values: shared, locks: shared, authority: "https://ca.example/directory"}
 
 	certificates.lock(t.Context(), "a.example", time.Minute)
-	for _, name := range []string{"a.example", tokenName("a.example")} { // a certificate, and a challenge
+	for _, name := range []string{"a.example", tokensName} { // a certificate, and the challenges
 		if err := certificates.put(t.Context(), name, []byte("value")); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	want := []string{"a.example https://ca.example/directory", "token a.example https://ca.example/directory"}
+	want := []string{"a.example https://ca.example/directory", "challenge tokens https://ca.example/directory"}
 	if got := slices.Sorted(maps.Keys(shared.values)); !slices.Equal(got, want) {
 		t.Errorf("got the values %q, want %q", got, want)
 	}

@@ -17,8 +17,11 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -198,6 +201,84 @@ func TestACMEWithHTTPChallenge(t *testing.T) {
 				t.Errorf("got %d to %q, want %d to %q", resp.StatusCode, location, test.wantStatus, test.wantLocation)
 			}
 		})
+	}
+}
+
+// During a rolling restart that adds a domain, the load balancer can pass its challenge to a node with the old file.
+func TestOldNodeAnswersTheChallengeForANewDomain(t *testing.T) {
+	t.Parallel()
+	for _, challenge := range []string{"http-01", "tls-alpn-01"} {
+		t.Run(challenge, func(t *testing.T) {
+			t.Parallel()
+			oldConfig := harness.Config{Redis: harness.StartRedis(t).Addr}.WithFreePorts(t)
+			httpPorts := testutil.Ports(t, 2)
+
+			authority := startACMEServer(t, func() error {
+				if challenge == "http-01" {
+					return checkHTTPChallenge(testutil.Loopback(httpPorts[0]))
+				}
+				return checkTLSChallenge(testutil.Loopback(oldConfig.Port))
+			})
+
+			// The old node's own order fails, because it does not trust the certificate authority.
+			oldConfig.Server = fmt.Sprintf(`drain_delay_ms: 0, http_port: %d,
+  tls: {acme: {domains: [old.example.com], directory_url: "%s/directory"}}`, httpPorts[0], authority.URL)
+			harness.Start(t, oldConfig.YAML())
+
+			newConfig := harness.Config{Redis: oldConfig.Redis, Server: authority.serverKeys()}
+			if challenge == "http-01" {
+				newConfig.Server += fmt.Sprint(", http_port: ", httpPorts[1])
+			}
+			authority.expectCertificate(t, harness.Start(t, newConfig.YAML()))
+		})
+	}
+}
+
+// Anybody can send challenges for any name, and no limit applies to them.
+func TestFloodOfChallengesCostsFewRedisCalls(t *testing.T) {
+	t.Parallel()
+	harness.RequireRealRedis(t, "the statistics of commands")
+	redis := harness.StartRedis(t)
+	httpPort := testutil.Ports(t, 1)[0]
+	httpAddr := testutil.Loopback(httpPort)
+	authority := startACMEServer(t, func() error { return checkHTTPChallenge(httpAddr) })
+	server := fmt.Sprintf("%s, http_port: %d", authority.serverKeys(), httpPort)
+	node := harness.Start(t, harness.Config{Redis: redis.Addr, Server: server}.YAML())
+	authority.expectCertificate(t, node)
+
+	countGets := func() int {
+		match := regexp.MustCompile(`cmdstat_get:calls=(\d+)`).FindStringSubmatch(redis.Info("commandstats"))
+		return testutil.Must(strconv.Atoi(match[1]))
+	}
+	start := time.Now()
+	before := countGets()
+
+	// A made-up name gets the redirect, as does any other request for it.
+	var clients sync.WaitGroup
+	for i := range 100 {
+		name := fmt.Sprint(i, ".example.com")
+		clients.Go(func() {
+			req := testutil.Must(http.NewRequest("GET", "http://"+httpAddr+"/.well-known/acme-challenge/one", nil))
+			req.Host = name
+			resp, err := testutil.Client.Transport.RoundTrip(req)
+			if err != nil || resp.Body.Close() != nil || resp.StatusCode != http.StatusPermanentRedirect {
+				t.Errorf("%s over HTTP: got %v and %v, want the status 308", name, resp, err)
+			}
+		})
+		clients.Go(func() {
+			config := &tls.Config{ServerName: name, NextProtos: []string{"acme-tls/1"}, InsecureSkipVerify: true}
+			if conn, err := tls.Dial("tcp", node.Addr, config); err == nil {
+				conn.Close()
+				t.Errorf("%s over TLS: got an answer, want a failed handshake", name)
+			}
+		})
+	}
+	clients.Wait()
+
+	// Challenges take ten reads a second. The node's background work takes fewer than five.
+	got := countGets() - before
+	if want := 15 * (1 + int(time.Since(start).Seconds())); got > want {
+		t.Errorf("200 challenges have cost %d GET commands, want at most %d", got, want)
 	}
 }
 
