@@ -124,14 +124,6 @@ func (c *cluster) setFaults(f faults) {
 	}
 }
 
-// delayBy returns a fault that delays all data.
-func delayBy(d time.Duration) fakeredis.Fault {
-	return func(data []byte) ([]byte, bool) {
-		time.Sleep(d)
-		return data, true
-	}
-}
-
 // load is a steady stream of requests for one bucket.
 type load struct {
 	bucket    limiter.Bucket

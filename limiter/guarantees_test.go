@@ -182,7 +182,7 @@ func TestClusterAdmitsLimitWithoutRedis(t *testing.T) {
 	}
 
 	slowDown := func(c *cluster) (end func()) {
-		c.setFaults(faults{replies: delayBy(5 * timeout())})
+		c.setFaults(faults{replies: fakeredis.Delay(5 * timeout())})
 		return func() { c.setFaults(faults{}) }
 	}
 
@@ -387,8 +387,8 @@ func TestClusterAdmitsLimitWithQueue(t *testing.T) {
 // The cluster may admit 20 % less or 10 % more than the burst and 5 s of the rate. Neither bound is derived.
 func TestClusterAdmitsLimitWithUnreliableRedis(t *testing.T) {
 	t.Parallel()
-	slow := delayBy(20 * time.Millisecond) // within the timeout of 50 ms
-	late := delayBy(2 * timeout())
+	slow := fakeredis.Delay(20 * time.Millisecond) // within the timeout of 50 ms
+	late := fakeredis.Delay(2 * timeout())
 	breakOff := func(reply []byte) (transmitted []byte, open bool) { return reply[:len(reply)/2], false }
 
 	tests := []struct {
