@@ -28,14 +28,6 @@ func wait(d time.Duration) {
 	synctest.Wait()
 }
 
-// delayBy returns a fault that delays all data.
-func delayBy(d time.Duration) fakeredis.Fault {
-	return func(data []byte) ([]byte, bool) {
-		time.Sleep(d)
-		return data, true
-	}
-}
-
 // shortestBackoff is a [limiter.Options.Rand] with which a node in an outage tries Redis again after every 250 ms.
 func shortestBackoff() float64 { return 0 }
 

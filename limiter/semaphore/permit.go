@@ -1,7 +1,6 @@
 package semaphore
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"strconv"
@@ -17,8 +16,6 @@ const (
 	// background, so a client's next request can reach Redis before the release of its previous one. The retry keeps
 	// such a client from being rejected by its own finished request.
 	retryPause = 2 * time.Millisecond
-	// denyCacheTime is how long after a rejection by Redis a node rejects further requests without a call.
-	denyCacheTime = 15 * time.Millisecond
 	// holdTimeSmoothing damps the moving average of hold times: each request moves it by an eighth of the difference.
 	holdTimeSmoothing = 8
 )
@@ -106,33 +103,6 @@ func (s *Set) Acquire(ctx context.Context, b limiter.Bucket) (*Permit, limiter.D
 		decision.Remaining = p.Remaining
 	}
 	return p, decision
-}
-
-// RejectIfFull returns the rejection that [Set.Acquire] would take from the deny cache, if there is one. It takes no
-// permit, and does not call Redis.
-func (s *Set) RejectIfFull(b limiter.Bucket) (_ limiter.Decision, isRejected bool) {
-	limit := b.Limit
-	key := s.keyOf(b)
-
-	s.mu.Lock()
-	sem := cmp.Or(s.active[key], s.idle[key])
-	hasSameNumber := sem != nil && sem.limit.Capacity == limit.Capacity
-	isFull := hasSameNumber && sem.isKnownToReject(sem.queueRoom(limit.Wait), time.Now())
-	s.mu.Unlock()
-
-	if !isFull || limit.Shadow {
-		return limiter.Decision{}, false
-	}
-
-	decision := limiter.Decision{Source: limiter.SourceDeny, Limit: limit, RetryAfter: limiter.DefaultRetry}
-	s.limiter.CountCheck(decision.Source, decision.Took)
-	s.limiter.Count(limit, decision.Allowed, decision.Source)
-	return decision, true
-}
-
-// isKnownToReject implements the deny cache: Redis has just rejected a request, and the queue has no room for another.
-func (sem *semaphore) isKnownToReject(queueRoom int, now time.Time) bool {
-	return now.Before(sem.fullUntil) && sem.waiting >= queueRoom
 }
 
 // try makes one attempt to get a permit. If isLast is true and Redis rejects the request, the node caches the

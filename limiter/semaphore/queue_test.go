@@ -177,7 +177,7 @@ func TestChangingQueueDoesNotStopRenewals(t *testing.T) {
 		synctest.Wait()
 
 		// One queue changes faster than Redis replies, for longer than a permit lasts without a renewal.
-		link.Replies(delayBy(20 * time.Millisecond))
+		link.Replies(fakeredis.Delay(20 * time.Millisecond))
 		busy.sendImpatientClients(queueTTL + 2*queueRenewal) // 3 s + 2 × 1 s
 
 		// The permit of the other limit is still taken, so a second request must wait. It goes to the other node,

@@ -212,6 +212,9 @@ func (s *Set) applyAcquire(c *call) (wasWaiting bool) {
 	switch c.answers[0] {
 	case answerGranted:
 		p.Remaining = max(c.permits-c.inUse, 0)
+		if p.Remaining > 0 {
+			sem.fullUntil = time.Time{} // other nodes have released permits
+		}
 		s.grantLocked(p)
 
 	case answerQueued:
@@ -222,7 +225,8 @@ func (s *Set) applyAcquire(c *call) (wasWaiting bool) {
 		p.inRedis = false
 		s.releaseLocked(p)
 		if c.remembersRejection {
-			sem.fullUntil = time.Now().Add(denyCacheTime)
+			sem.rejectedAt = time.Now()
+			sem.fullUntil = sem.rejectedAt.Add(denyCacheTime)
 		}
 	}
 

@@ -272,7 +272,7 @@ func TestRefusedSubscriptionIsRetried(t *testing.T) {
 func TestLimitHoldsWithDistantRedis(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
-		redis.Requests(delayBy(30 * time.Millisecond))
+		redis.Requests(fakeredis.Delay(30 * time.Millisecond))
 		service := newService(t, limiter.Limit{Capacity: 4, Wait: time.Minute}, startThreeNodes(t, redis)...)
 		wait(time.Second) // the connections are ready
 
@@ -411,7 +411,7 @@ func TestPermitReleasedWhileAnOutageEndsIsFreeSoon(t *testing.T) {
 		slowLink := redis.Link()
 		node := startNode(t, slowLink)
 		otherNode := startNode(t, redis)
-		slowLink.Requests(delayBy(10 * time.Millisecond))
+		slowLink.Requests(fakeredis.Delay(10 * time.Millisecond))
 		ann := limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: 1})}
 
 		// A recovery makes several calls, each of which takes 10 ms. Each round releases the permit during a later one.
@@ -437,7 +437,7 @@ func TestPermitReleasedWhileAnOutageEndsIsFreeSoon(t *testing.T) {
 }
 
 // A cached rejection says nothing about a limit that has been raised since.
-func TestRejectIfFullIgnoresTheRejectionOfALowerNumber(t *testing.T) {
+func TestContendIgnoresTheRejectionOfALowerNumber(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		node := startNode(t, fakeredis.New(t))
@@ -448,11 +448,56 @@ func TestRejectIfFullIgnoresTheRejectionOfALowerNumber(t *testing.T) {
 		defer first.release()
 		acquire(t.Context(), node, original) // is rejected, which the node caches for 15 ms
 
-		if _, isRejected := node.RejectIfFull(original); !isRejected {
+		if _, _, isRejected := node.Contend(original); !isRejected {
 			t.Error("the limit is not known to be full")
 		}
-		if _, isRejected := node.RejectIfFull(raised); isRejected {
+		if _, _, isRejected := node.Contend(raised); isRejected {
 			t.Error("the raised limit counts as full")
+		}
+	})
+}
+
+// When the deny cache lapses, only one request asks. If it finds free permits, the others need not wait any longer.
+func TestFreePermitsEndTheLimitOfOneContender(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		otherNode := startNode(t, redis)
+		ann := limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: 3})}
+		countContenders := func() (admitted int) {
+			for range 10 {
+				if contender, _, isRejected := node.Contend(ann); !isRejected {
+					defer contender.Done()
+					admitted++
+				}
+			}
+			return admitted
+		}
+
+		// The other node has all permits when this one asks, and then releases them.
+		var holders []*request
+		for range 3 {
+			holders = append(holders, acquire(t.Context(), otherNode, ann))
+		}
+		acquire(t.Context(), node, ann)
+		for _, holder := range holders {
+			holder.release()
+		}
+
+		wait(denyCacheTime)
+		if got := countContenders(); got != 1 {
+			t.Errorf("when the deny cache lapses, %d requests may ask, want 1", got)
+		}
+
+		defer acquire(t.Context(), node, ann).release()
+		if got := countContenders(); got != 3 {
+			t.Errorf("after a reply with free permits, %d requests may ask, want 3", got)
+		}
+
+		wait(time.Second)
+		if got := countContenders(); got != 10 {
+			t.Errorf("a second after the rejection, %d requests may ask, want all 10", got)
 		}
 	})
 }
