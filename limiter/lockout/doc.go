@@ -16,7 +16,8 @@
 //
 // A successful login costs one call to Redis, which reads the debt. A failure costs a second one, and the start of a
 // lockout a third. A caller who is locked out is rejected from memory, and its debt is read again about once per
-// second.
+// second. The debt is read as rarely while the gateway refuses more than 20 of the caller's requests a second, for
+// example because of a rate limit.
 //
 // # Rules
 //

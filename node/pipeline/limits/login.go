@@ -191,6 +191,8 @@ func (r *Reservations) SettleLogin(result Result) {
 		switch {
 		case result.IsAbandoned && r.login.CanFail:
 			a.End(lockout.Abandoned)
+		case result.Err != nil && !r.mayHaveFailed(result.Err):
+			a.End(lockout.Refused)
 		case !r.mayHaveFailed(result.Err):
 			a.End(lockout.Unjudged)
 		case r.login.awaitsChallenge && isChallenge(&result): // WebDAV clients wait for a challenge

@@ -1,0 +1,216 @@
+package virtual
+
+import (
+	"bufio"
+	"io"
+	"net/http"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+)
+
+// startDistantRedis starts a Redis whose replies take a millisecond. Many requests of a flood arrive in that time.
+func (b *bubble) startDistantRedis() *fakeredis.Server {
+	redis := b.startRedis()
+	redis.Replies(fakeredis.Delay(time.Millisecond))
+	return redis
+}
+
+// flood sends a request on each of 200 connections, again 5 ms after each response, for some time. It returns the
+// number of responses with each status.
+func (g *gateway) flood(request string, lasts time.Duration) (statuses map[int]int) {
+	statuses = map[int]int{}
+	var mu sync.Mutex // guards statuses
+
+	end := time.Now().Add(lasts)
+	var clients sync.WaitGroup
+	for range 200 {
+		conn, err := g.connect(g.Context(), "", "")
+		g.must(err)
+
+		clients.Go(func() {
+			defer conn.Close()
+			responses := bufio.NewReader(conn)
+			for time.Now().Before(end) {
+				_, _ = io.WriteString(conn, request) // the read reports a broken connection
+				resp, err := http.ReadResponse(responses, nil)
+				if err != nil {
+					g.Error(err)
+					return
+				}
+				_, _ = io.Copy(io.Discard, resp.Body)
+
+				mu.Lock()
+				statuses[resp.StatusCode]++
+				mu.Unlock()
+				time.Sleep(5 * time.Millisecond)
+			}
+		})
+		time.Sleep(25 * time.Microsecond) // spreads the connections over the 5 ms
+	}
+
+	clients.Wait()
+	return statuses
+}
+
+// The guide to language models has these limits. Their quota is large, and is still charged in Redis, because of its
+// cost_from.
+const limitsForStreams = `
+      - {key_by: ip, concurrency: 4}
+      - {key_by: ip, quota: 100000000, per: month, cost: 1000, cost_from: llm_tokens}
+`
+
+// A customer holds all her permits on one node, and floods another one over many connections.
+func TestFloodAtAFullConcurrencyLimitCostsFewScripts(t *testing.T) {
+	t.Parallel()
+	inBubble(t, takeASecond, func(b *bubble) {
+		redis := b.startDistantRedis()
+		holder := b.startWithLimit(limitsForStreams)
+		flooded := b.startWithLimit(limitsForStreams)
+		for range 4 {
+			holder.dial(getRequest)
+		}
+		time.Sleep(100 * time.Millisecond)
+		flooded.get("/a") // learns that the limit is full
+
+		// The flood begins when the deny cache has long lapsed.
+		time.Sleep(100 * time.Millisecond)
+		before := redis.Scripts()
+		statuses := flooded.flood(getRequest, 200*time.Millisecond)
+
+		if len(statuses) != 1 || statuses[http.StatusTooManyRequests] < 7000 { // 40 on each connection
+			b.Errorf("got the statuses %v, want only 429, about 8,000 times", statuses)
+		}
+		// At first, as many requests ask as there are permits. Then one asks for 5 ms after each 15 ms of the deny
+		// cache. Each takes 4 scripts: a charge, two tries for a permit, and a refund.
+		const want = (4 + 200/20) * 4
+		if got := redis.Scripts() - before; got > want {
+			b.Errorf("the flood has cost %d scripts, want at most %d", got, want)
+		}
+	})
+}
+
+// The defence against floods must not refuse requests for which there are permits.
+func TestParallelRequestsAreServedSoonAfterARejection(t *testing.T) {
+	t.Parallel()
+	inBubble(t, takeASecond, func(b *bubble) {
+		b.startDistantRedis()
+		holder := b.startWithLimit(limitsForStreams)
+		other := b.startWithLimit(limitsForStreams)
+		for range 4 {
+			holder.dial(getRequest)
+		}
+		time.Sleep(950 * time.Millisecond)
+		if got := other.get("/a"); got != http.StatusTooManyRequests {
+			b.Errorf("a fifth request got the status %d, want 429", got)
+		}
+
+		// The four requests end, and the node with the rejection hears nothing of that.
+		time.Sleep(100 * time.Millisecond)
+		var responses []*bufio.Reader
+		for range 4 {
+			_, response := other.dial(getRequest)
+			responses = append(responses, response)
+		}
+
+		for _, response := range responses {
+			other.expectResponse(response, http.StatusOK)
+		}
+	})
+}
+
+// A lockout is checked before the rates, so it sees all requests that those refuse.
+func TestRefusedFloodCostsALockoutFewScripts(t *testing.T) {
+	t.Parallel()
+	requests := map[string]string{
+		"anonymous":       getRequest,
+		"with a password": getStart + "Authorization: Basic right\r\n\r\n",
+	}
+	for name, request := range requests {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, respondOK, func(b *bubble) {
+				redis := b.startDistantRedis()
+				node := b.startWithLimit(`
+      - {key_by: ip, rate: 5, per: hour, cost_from: "status:401"}
+      - {key_by: ip, rate: 1, per: day}
+`)
+				node.get("/a") // uses up the rate
+
+				before := redis.Scripts()
+				statuses := node.flood(request, 200*time.Millisecond)
+
+				if len(statuses) != 1 || statuses[http.StatusTooManyRequests] < 6000 { // 30 to 40 on each connection
+					b.Errorf("got the statuses %v, want only 429, over 6,000 times", statuses)
+				}
+				// It takes 21 refusals to count as a flood. By then, each connection can have begun one more read.
+				if got, want := redis.Scripts()-before, 21+200; got > want {
+					b.Errorf("the flood has cost %d scripts, want at most %d", got, want)
+				}
+			})
+		})
+	}
+}
+
+// A node reads the debt of a flooding caller only once a second. That must not let the caller escape a lockout.
+func TestFloodingCallerIsLockedOut(t *testing.T) {
+	t.Parallel()
+	const limits = `
+      - {key_by: ip, rate: 5, per: hour, cost_from: "status:401", block_s: 900}
+      - {key_by: "header:X-Team", rate: 20, per: hour}
+`
+	inBubble(t, checkPassword, func(b *bubble) {
+		b.startRedis()
+		flooded := b.startWithLimit(limits)
+		other := b.startWithLimit(limits)
+
+		// One team floods its rate with 50 requests a second. From the same address, another one guesses passwords.
+		keepFlooding := func(requests int) {
+			for range requests {
+				flooded.get("/a", "X-Team", "noisy", "Authorization", "Basic right")
+				time.Sleep(20 * time.Millisecond)
+			}
+		}
+		keepFlooding(100)
+		for range 5 {
+			other.get("/a", "X-Team", "sly", "Authorization", "Basic wrong")
+		}
+		keepFlooding(50)
+
+		if got := flooded.get("/a", "X-Team", "sly", "Authorization", "Basic right"); got != 429 {
+			b.Errorf("a second after the lockout began, got the status %d, want 429", got)
+		}
+	})
+}
+
+// A request that waits in the queue of one limit no longer asks for the permit of another.
+func TestQueuedRequestsDoNotCountAsAsking(t *testing.T) {
+	t.Parallel()
+	inBubble(t, takeASecond, func(b *bubble) {
+		b.startRedis()
+		const limits = `
+      - {key_by: ip, concurrency: 2}
+      - {key_by: "header:X-Team", concurrency: 1, wait_ms: 60000}
+`
+		node := b.startWithLimit(limits)
+		otherNode := b.startWithLimit(limits)
+
+		// Two requests hold the address's permits until the time 1000 ms and 1010 ms. A third is refused at 992 ms.
+		otherNode.dial(getStart + "X-Team: a\r\n\r\n")
+		time.Sleep(10 * time.Millisecond)
+		otherNode.dial(getStart + "X-Team: b\r\n\r\n")
+		time.Sleep(980 * time.Millisecond)
+		node.get("/a", "X-Team", "c")
+
+		// At 1008 ms, the deny cache has just lapsed. The one request that may ask gets a permit, and waits for its
+		// team.
+		time.Sleep(16 * time.Millisecond)
+		_, queued := node.dial(getStart + "X-Team: b\r\n\r\n")
+		time.Sleep(time.Millisecond)
+		_, next := node.dial(getStart + "X-Team: c\r\n\r\n") // its second try, at 1011 ms, gets the other permit
+
+		node.expectResponse(queued, http.StatusOK)
+		node.expectResponse(next, http.StatusOK)
+	})
+}
