@@ -186,7 +186,8 @@ func (c Config) dialTimeout() time.Duration { return max(c.timeout(), minDialTim
 // connect returns the go-redis client for the configured mode.
 //
 // The timeouts of go-redis cannot be extended while the node is behind, so they include maxPatience from the start.
-// The shorter timeouts of [dialer], [patientConn] and [Client.WithTimeout] are the ones that normally apply.
+// The shorter timeouts of [dialer], [patientConn], [Client.WithTimeout] and [Health.Await] normally end a wait first.
+// They do not end a write, which blocks only if Redis has left the whole socket buffer unread.
 func connect(cfg Config, d *dialer) redis.UniversalClient {
 	options := &redis.UniversalOptions{
 		Addrs:                    cfg.addresses(),

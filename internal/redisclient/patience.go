@@ -14,6 +14,9 @@ import (
 // can cause it. So every timeout of this package is extended while the node is behind.
 
 const (
+	// patienceFactor is how many times its lag a node waits longer. A call lags at each of its steps, and behind each
+	// batch that is sent before it. A fixed extension would let a lag of 6 ms excuse a Redis that takes seconds.
+	patienceFactor = 50
 	// maxPatience is the longest extension of a timeout. It is the price if Redis hangs while the node is behind.
 	maxPatience = 3 * time.Second
 	// patienceStep is the time after which an extended timeout checks again whether the node is behind.
@@ -27,10 +30,14 @@ type LagFunc func() time.Duration
 // noLag is the [LagFunc] of a node that is never behind.
 func noLag() time.Duration { return 0 }
 
+// extensionFor returns by how much a timeout is extended at this lag.
+func extensionFor(lag time.Duration) time.Duration { return min(patienceFactor*lag, maxPatience) }
+
 // patience decides for one wait whether it goes on after its timeout.
 type patience struct {
 	lag        LagFunc
-	timedOutAt time.Time // zero until the first call of remains
+	timedOutAt time.Time     // zero until the first call of remains
+	longestLag time.Duration // since timedOutAt; the calls that have piled up take longer than the lag lasts
 }
 
 // remains reports whether a wait that has timed out goes on for another patienceStep.
@@ -38,7 +45,10 @@ func (p *patience) remains() bool {
 	if p.timedOutAt.IsZero() {
 		p.timedOutAt = time.Now()
 	}
-	return p.lag() > 0 && time.Since(p.timedOutAt) < maxPatience
+
+	lag := p.lag()
+	p.longestLag = max(p.longestLag, lag)
+	return lag > 0 && time.Since(p.timedOutAt) < extensionFor(p.longestLag)
 }
 
 // WithTimeout is like [context.WithTimeout], but the timeout is extended while this node is behind. So the context has

@@ -82,6 +82,36 @@ func TestTimeoutIsExtendedOnlyWhileTheNodeIsBehind(t *testing.T) {
 	}
 }
 
+func TestExtensionFollowsTheLongestLag(t *testing.T) {
+	t.Parallel()
+	const ms = time.Millisecond
+	tests := []struct {
+		name                     string
+		firstLag, laterLag, want time.Duration
+	}{
+		{name: "a small lag", firstLag: 6 * ms, laterLag: 6 * ms, want: 300 * ms},
+		{name: "a large lag that shrinks", firstLag: 40 * ms, laterLag: 6 * ms, want: 2000 * ms},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				start := time.Now()
+				lag := test.firstLag
+				p := patience{lag: func() time.Duration { return lag }}
+
+				for p.remains() {
+					lag = test.laterLag
+					time.Sleep(patienceStep)
+				}
+
+				if got := time.Since(start); got != test.want {
+					t.Errorf("the timeout is extended by %s, want %s", got, test.want)
+				}
+			})
+		})
+	}
+}
+
 func TestCanceledContextIsNoTimeout(t *testing.T) {
 	t.Parallel()
 	parent, cancelParent := context.WithCancel(t.Context())

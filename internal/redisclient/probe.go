@@ -164,7 +164,7 @@ func findRedirect(ctx context.Context, pipe redis.Pipeliner, name string) error 
 }
 
 // increment increments a counter and returns its new value, or 0 if Redis has not replied, and the time that the call
-// took without the lag of this node. It returns [ErrLate] if Redis is too slow, and the node is not behind.
+// took without the lag of this node. It returns [ErrLate] if Redis is slower than a request would wait.
 //
 // It repeats a slow call once, because the first command on a new connection also waits for the handshakes. Otherwise
 // the breaker could stay open forever, although Redis is fast enough on established connections.
@@ -188,7 +188,7 @@ func (p *prober) increment(ctx context.Context, key string) (count int64, took t
 		}
 
 		// A call can lag several times, for example while it waits for a connection, so took can still be too long.
-		if err != nil || took <= p.client.Timeout || lag > 0 {
+		if err != nil || took <= p.client.Timeout+extensionFor(lag) {
 			return count, took, err
 		}
 	}

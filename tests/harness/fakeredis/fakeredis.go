@@ -78,7 +78,7 @@ func (r *Server) Scripts() int { return int(r.scripts.Load()) }
 
 // Connect returns the client of a node. It is closed with the test. See [NewClient] for its settings.
 func (r *Server) Connect(password secret.String) *redisclient.Client {
-	client := newClient(password, r.dial, func() time.Duration { return time.Duration(r.lag.Load()) })
+	client := newClient(password, r.dial, r.currentLag)
 	r.clients = append(r.clients, client)
 	return client
 }
@@ -167,12 +167,14 @@ func (r *Server) HoldReplies() (release func()) {
 	})
 }
 
-// SetLag plays nodes that are short of CPU: they read each reply this late, and know that it is their own lag. It
-// replaces the fault for replies.
+// SetLag plays nodes that are short of CPU: they read each reply this late, and know that it is their own lag.
+// Unlike with [Delay], the delays of several replies overlap.
 func (r *Server) SetLag(lag time.Duration) {
+	r.failed = true
 	r.lag.Store(int64(lag))
-	r.Replies(Delay(lag))
 }
+
+func (r *Server) currentLag() time.Duration { return time.Duration(r.lag.Load()) }
 
 // Delay returns a [Fault] that delays all data.
 func Delay(d time.Duration) Fault {
@@ -198,11 +200,13 @@ func (r *Server) dial(context.Context, string, string) (net.Conn, error) {
 	}
 
 	client, relay := net.Pipe()
-	go transmit(server, relay, &r.requests, func(b []byte) {
+	go transmit(server, relay, &r.requests, func(b []byte, _ time.Time) {
 		r.scripts.Add(int64(bytes.Count(b, []byte("evalsha"))))
 		r.SetTime(r.Now())
 	})
-	go transmit(relay, server, &r.replies, func([]byte) {})
+	go transmit(relay, server, &r.replies, func(_ []byte, sentAt time.Time) {
+		time.Sleep(time.Until(sentAt.Add(r.currentLag())))
+	})
 	return client, nil
 }
 
@@ -227,8 +231,12 @@ func WithFaults(t *testing.T, test func(*testing.T)) {
 
 // transmit copies from one connection to the other. Like a network it buffers data while the
 // receiver is busy.
-func transmit(to, from net.Conn, fault *atomic.Pointer[Fault], before func([]byte)) {
-	queue := make(chan []byte, 1<<12)
+func transmit(to, from net.Conn, fault *atomic.Pointer[Fault], before func(b []byte, sentAt time.Time)) {
+	type chunk struct {
+		data   []byte
+		sentAt time.Time
+	}
+	queue := make(chan chunk, 1<<12)
 	go func() {
 		defer close(queue)
 		buf := make([]byte, 1<<16) // a client writes less at a time
@@ -237,16 +245,17 @@ func transmit(to, from net.Conn, fault *atomic.Pointer[Fault], before func([]byt
 			if err != nil {
 				return
 			}
-			queue <- bytes.Clone(buf[:n])
+			queue <- chunk{data: bytes.Clone(buf[:n]), sentAt: time.Now()}
 		}
 	}()
 
-	for b := range queue {
+	for next := range queue {
+		b := next.data
 		open := true
 		if f := fault.Load(); f != nil {
 			b, open = (*f)(b)
 		}
-		before(b)
+		before(b, next.sentAt)
 		if _, err := to.Write(b); err != nil || !open {
 			break
 		}

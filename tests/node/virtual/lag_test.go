@@ -69,12 +69,35 @@ func TestLateProbesDoNotOpenTheBreaker(t *testing.T) {
 
 		// Each probe lags twice, as when it first waits for a connection.
 		redis.SetLag(200 * time.Millisecond)
-		redis.Replies(fakeredis.Delay(400 * time.Millisecond))
+		redis.Replies(fakeredis.Delay(200 * time.Millisecond))
 		time.Sleep(time.Minute)
 		redis.SetLag(0)
 
 		if line := node.log.Line("redis unavailable"); line != "" {
 			b.Errorf("the node has fallen back: %s", line)
+		}
+	})
+}
+
+// Every loaded node lags a little. That must not make its requests wait for seconds.
+func TestSmallLagDoesNotExcuseASlowRedis(t *testing.T) {
+	t.Parallel()
+	inBubble(t, respondOK, func(b *bubble) {
+		redis := b.startRedis()
+		node := b.startWithLimit(limitsOfEachKind[0])
+		redis.SetLag(6 * time.Millisecond)
+		redis.Replies(fakeredis.Delay(time.Second))
+
+		start := time.Now()
+		node.get("/a")
+		if got, want := time.Since(start), 350*time.Millisecond; got != want { // the timeout, and 50 times the lag
+			b.Errorf("the request has waited for %s, want %s", got, want)
+		}
+
+		time.Sleep(time.Minute)
+		node.expectLog("redis unavailable", `"reason":"timeout"`)
+		if line := node.log.Line("redis available again"); line != "" {
+			b.Errorf("the node has returned to the slow Redis: %s", line)
 		}
 	})
 }
