@@ -240,14 +240,15 @@ routes:
 
 	c := &cluster{t: t}
 	c.nodes = harness.StartProcesses(t, 3,
-		harness.Config{Token: adminToken, Redis: redis.Addr, RedisTimeout: 750, Sections: routes})
+		harness.Config{Token: adminToken, Redis: redis.Addr, RedisTimeout: 500, Sections: routes})
 	harness.WaitForRedis(t, c.nodes...)
 	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
 	p.logIn()
 	p.findOnFirstScreen("No problems", "")
 	p.waitFor("the round trip to Redis", has(`#nodes [data-label="Redis"]`, "ms"))
 
-	// Redis is slow above a quarter of its timeout (slowFraction), here 750 / 4 = 187.5 ms.
+	// Redis is slow above a quarter of its timeout (slowFraction), here 500 / 4 = 125 ms. The margin is for the lag of
+	// a busy machine, which a node subtracts.
 	redis.SetFault(harness.Slow, 1) // every reply takes 200 ms
 	// Anonymous requests, 60 a second, give each node latencies to compare.
 	stopSending := c.send(60, "", "/tiles/7")
