@@ -1,6 +1,10 @@
 package lockout
 
-import "time"
+import (
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
+)
 
 // A lockout is checked before the credentials and the rates of a request. So no rate bounds the reads of a caller whose
 // requests are refused afterwards. This file does: it measures the caller's refusals with a GCRA bucket of its own.
@@ -21,20 +25,31 @@ func (c *caller) countRefusal(now time.Time) {
 	c.refusalTAT = now.Add(min(c.refusalDebt(now)+refusalInterval, maxRefusalDebt))
 }
 
-// reusesLastRead reports whether an attempt is decided by the debt that was last read from Redis. That is so for a
-// flooding caller, whose debt is read once per refreshInterval.
+// readDebt brings the caller's debt up to date for an attempt, and returns what decides the attempt. The debt of a
+// flooding caller is read only once per refreshInterval, and the attempts in between share that result, even a failure.
 //
 // The caller gains nothing that parallel attempts would not get: its attempts still need permits, and each failure on
 // this node reads the debt again.
-func (l *Lockout) reusesLastRead(c *caller) bool {
-	if l.view().Local {
-		return false
-	}
+func (l *Lockout) readDebt(c *caller) limiter.Source {
+	isLocal := l.view().Local
 
 	l.mu.Lock()
-	defer l.mu.Unlock()
-
 	now := l.now()
 	isFlooding := c.refusalDebt(now) > refusalTolerance
-	return isFlooding && now.Sub(c.readAt) < refreshInterval
+	reusesRead := !isLocal && isFlooding && now.Sub(c.readAt) < refreshInterval
+	hasReadFailed := c.hasReadFailed
+	l.mu.Unlock()
+
+	switch {
+	case reusesRead && hasReadFailed:
+		return limiter.SourceLocal
+	case reusesRead:
+		return limiter.SourceLease
+	}
+
+	hasReply := l.sync(c, noNewFailures)
+	if !hasReply {
+		return limiter.SourceLocal
+	}
+	return limiter.SourceRedis
 }

@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
@@ -43,5 +44,28 @@ func TestDebtOfAFloodingCallerIsReadOnceASecond(t *testing.T) {
 
 		time.Sleep(2 * time.Second)
 		expectCalls("after the flood", node.refuse(ann, 10), 10)
+	})
+}
+
+// Otherwise, a flood would get past on_redis_down: closed until the circuit breaker opens.
+func TestFloodingCallerSharesAFailedRead(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		redis := fakeredis.New(t)
+		node := startRedisNode(t, redis)
+		ann := tenPerHour("ann")
+		ann.Limit.OnRedisDown = limiter.DownClosed
+
+		// The flood goes on until the debt is due to be read again, and that read fails.
+		node.refuse(ann, 100)
+		time.Sleep(500 * time.Millisecond)
+		node.refuse(ann, 100)
+		time.Sleep(500 * time.Millisecond)
+		redis.Replies(fakeredis.FailScripts)
+		node.refuse(ann, 1)
+
+		attempt, _ := node.Begin(ann, Request{})
+		if got := attempt.Check(); got.Allowed {
+			t.Errorf("got %+v, want a rejection", got)
+		}
 	})
 }

@@ -58,6 +58,7 @@ func (l *Lockout) sync(c *caller, failures int) bool {
 	l.mu.Lock()
 
 	now := l.now()
+	c.hasReadFailed = err != nil
 	if err != nil {
 		// Keep the failures for the next sync, unless the call has timed out after it was sent, here or in a proxy. A
 		// stalled Redis may still run that call, and would then count the failures once more for each retry.
