@@ -258,3 +258,23 @@ func (s *store) receiveRefund(message string, now instant) {
 		b.applyRefundMessage(refunded)
 	}
 }
+
+// ExpectsWait reports whether a request would be queued for one of these rates, as far as this node knows. It changes
+// nothing, and does not call Redis.
+func (l *Limiter) ExpectsWait(buckets []Bucket) bool {
+	q := l.newQuery(buckets)
+	defer l.queries.Put(q)
+	now := l.now()
+
+	l.store.mu.Lock()
+	defer l.store.mu.Unlock()
+
+	for i := range q.items {
+		it := &q.items[i]
+		b := l.store.buckets.Get(q.key(i))
+		if it.maxDelay > 0 && b != nil && b.totalDebt(now)+it.limit.debtOf(it.cost) > it.limit.burstOffset() {
+			return true
+		}
+	}
+	return false
+}

@@ -9,26 +9,39 @@ import (
 
 // This file keeps a flood at a full limit from calling Redis. Each request that is not rejected here can cost several
 // calls: two for its permit, and two each to charge and to refund its rates and its quotas.
+//
+// The deny cache alone is not enough. Whenever it lapses or a permit is released, all connections of a flood would ask
+// before the first reply arrives. So a node also bounds the contenders: the requests that are asking at the same time.
 
 const (
 	// denyCacheTime is how long after a rejection by Redis a node rejects further requests without a call.
 	denyCacheTime = 15 * time.Millisecond
-	// contendedTime is how long after a rejection by Redis a node bounds the number of requests that ask at once.
-	contendedTime = time.Second
+
+	// floodTime is how long after any rejection there may be only as many contenders as places are known to be free.
+	// It outlasts the deny cache, and a flood keeps extending it.
+	floodTime = 2 * denyCacheTime
+
+	// contendedTime is how long after any rejection there may be contendersPerPermit contenders for each permit, which
+	// bounds the start of the next flood. A request asks for up to three round trips: for its rates, its quotas and the
+	// permit. It then holds the permit for at least one. So the permits could not serve more requests than that.
+	contendedTime       = time.Minute
+	contendersPerPermit = 3
 )
 
-// Contender is a request on its way to [Set.Acquire] for a limit that has lately been full. The zero value is a
-// request that is not counted.
+// Contender is a request on its way to [Set.Acquire].
 type Contender struct {
-	set       *Set
+	// ExpectsWait means that the request will probably be queued, because no permit is known to be free.
+	ExpectsWait bool
+
+	set       *Set // nil if the request is not counted, because its limit has not lately been full
 	semaphore *semaphore
 }
 
 // Contend rejects a request if its limit is known to be full, or if enough other requests are about to find out. It
 // takes no permit, and does not call Redis. Call it before the request is charged to other limits.
 //
-// Unless the request is rejected, the caller must call [Contender.Done] as soon as Acquire has returned, or the request
-// has been rejected by something else.
+// Unless the request is rejected, the caller must call [Contender.Done] as soon as Acquire has returned, the request
+// waits in any queue, or something else has rejected it.
 func (s *Set) Contend(b limiter.Bucket) (_ Contender, _ limiter.Decision, isRejected bool) {
 	limit := b.Limit
 	if limit.Shadow {
@@ -48,35 +61,45 @@ func (s *Set) Contend(b limiter.Bucket) (_ Contender, _ limiter.Decision, isReje
 
 // contend makes the decision of [Set.Contend].
 func (s *Set) contend(key string, limit *limiter.Limit) (_ Contender, isRejected bool) {
+	isLocal := s.limiter.Cluster().Local
 	now := time.Now()
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	// A rejection says nothing about a limit that a reload or an override has changed since.
+	// Without Redis, there is no call to save. And old replies say nothing about a limit that a reload or an override
+	// has changed since.
 	sem := cmp.Or(s.active[key], s.idle[key])
-	if sem == nil || sem.limit.Capacity != limit.Capacity {
+	if isLocal || sem == nil || sem.limit.Capacity != limit.Capacity {
 		return Contender{}, false
 	}
 
+	contender := Contender{ExpectsWait: hasQueue(limit) && sem.freePermits == 0}
+	sinceRejection := now.Sub(sem.rejectedAt)
+	if sinceRejection >= contendedTime {
+		return contender, false
+	}
+
+	// During a flood, one request may ask even if nothing is known to be free. Its reply tells the others.
 	queueRoom := sem.queueRoom(limit.Wait)
-	isContended := now.Sub(sem.rejectedAt) < contendedTime && sem.waiting >= queueRoom
-	if !isContended {
-		return Contender{}, false
+	maxContenders := contendersPerPermit*limit.Capacity + queueRoom
+	if sinceRejection < floodTime {
+		freePlaces := sem.freePermits + max(queueRoom-sem.waiting, 0)
+		maxContenders = max(freePlaces, 1)
 	}
 
-	// When the deny cache has just lapsed, the limit is probably still full, so only one request asks. At other times,
-	// all permits may be free, but no more requests than that can get one.
-	maxContenders := limit.Capacity
-	if now.Sub(sem.fullUntil) < denyCacheTime {
-		maxContenders = 1
+	if sem.contenders >= maxContenders {
+		sem.rejectedAt = now
+		return Contender{}, true
 	}
-	if sem.isKnownToReject(queueRoom, now) || sem.contenders >= maxContenders {
+	if sem.isKnownToReject(queueRoom, now) {
 		return Contender{}, true
 	}
 
 	sem.contenders++
-	return Contender{set: s, semaphore: sem}, false
+	contender.set = s
+	contender.semaphore = sem
+	return contender, false
 }
 
 // Done stops counting the request. Call it only once.

@@ -253,6 +253,8 @@ func (p *Permit) Release() {
 	}
 
 	if p.state == holding {
+		sem.freePermits = min(sem.freePermits+1, sem.limit.Capacity)
+
 		held := max(time.Since(p.since), 1)
 		if sem.holdTime == 0 {
 			sem.holdTime = held

@@ -212,9 +212,6 @@ func (s *Set) applyAcquire(c *call) (wasWaiting bool) {
 	switch c.answers[0] {
 	case answerGranted:
 		p.Remaining = max(c.permits-c.inUse, 0)
-		if p.Remaining > 0 {
-			sem.fullUntil = time.Time{} // other nodes have released permits
-		}
 		s.grantLocked(p)
 
 	case answerQueued:
@@ -240,6 +237,7 @@ func (s *Set) noteReplyLocked(c *call) {
 	}
 
 	c.semaphore.waiting = c.waiting
+	c.semaphore.freePermits = max(c.permits-c.inUse, 0)
 	c.semaphore.failedSyncs = 0
 	if c.lost > 0 {
 		s.renewLocked(c.semaphore)

@@ -457,22 +457,25 @@ func TestContendIgnoresTheRejectionOfALowerNumber(t *testing.T) {
 	})
 }
 
-// When the deny cache lapses, only one request asks. If it finds free permits, the others need not wait any longer.
-func TestFreePermitsEndTheLimitOfOneContender(t *testing.T) {
+func TestContendersAreBoundedAfterARejection(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		redis := fakeredis.New(t)
 		node := startNode(t, redis)
 		otherNode := startNode(t, redis)
 		ann := limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: 3})}
-		countContenders := func() (admitted int) {
+		expectContenders := func(when string, want int) {
+			t.Helper()
+			got := 0
 			for range 10 {
 				if contender, _, isRejected := node.Contend(ann); !isRejected {
 					defer contender.Done()
-					admitted++
+					got++
 				}
 			}
-			return admitted
+			if got != want {
+				t.Errorf("%s: %d of 10 requests may ask, want %d", when, got, want)
+			}
 		}
 
 		// The other node has all permits when this one asks, and then releases them.
@@ -484,20 +487,23 @@ func TestFreePermitsEndTheLimitOfOneContender(t *testing.T) {
 		for _, holder := range holders {
 			holder.release()
 		}
+		expectContenders("right after the rejection", 0)
 
 		wait(denyCacheTime)
-		if got := countContenders(); got != 1 {
-			t.Errorf("when the deny cache lapses, %d requests may ask, want 1", got)
-		}
+		expectContenders("when the deny cache lapses", 1)
 
-		defer acquire(t.Context(), node, ann).release()
-		if got := countContenders(); got != 3 {
-			t.Errorf("after a reply with free permits, %d requests may ask, want 3", got)
-		}
+		request := acquire(t.Context(), node, ann)
+		expectContenders("after a reply with two free permits", 2)
+
+		releaseReplies := redis.HoldReplies()
+		request.release()
+		expectContenders("after a release", 3)
+		releaseReplies()
 
 		wait(time.Second)
-		if got := countContenders(); got != 10 {
-			t.Errorf("a second after the rejection, %d requests may ask, want all 10", got)
-		}
+		expectContenders("after a pause", 9) // three for each permit
+
+		wait(time.Minute)
+		expectContenders("a minute after the last rejection", 10)
 	})
 }

@@ -9,12 +9,13 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // startDistantRedis starts a Redis whose replies take a millisecond. Many requests of a flood arrive in that time.
 func (b *bubble) startDistantRedis() *fakeredis.Server {
 	redis := b.startRedis()
-	redis.Replies(fakeredis.Delay(time.Millisecond))
+	redis.SetLag(time.Millisecond)
 	return redis
 }
 
@@ -65,31 +66,99 @@ const limitsForStreams = `
 // A customer holds all her permits on one node, and floods another one over many connections.
 func TestFloodAtAFullConcurrencyLimitCostsFewScripts(t *testing.T) {
 	t.Parallel()
-	inBubble(t, takeASecond, func(b *bubble) {
-		redis := b.startDistantRedis()
-		holder := b.startWithLimit(limitsForStreams)
-		flooded := b.startWithLimit(limitsForStreams)
-		for range 4 {
-			holder.dial(getRequest)
-		}
-		time.Sleep(100 * time.Millisecond)
-		flooded.get("/a") // learns that the limit is full
 
-		// The flood begins when the deny cache has long lapsed.
-		time.Sleep(100 * time.Millisecond)
-		before := redis.Scripts()
-		statuses := flooded.flood(getRequest, 200*time.Millisecond)
+	// At first, three requests ask for each permit. Then one asks after each 15 ms of the deny cache.
+	const firstAskers = 3 * 4
+	tests := []struct {
+		name           string
+		limits         string
+		roundTrip      time.Duration
+		wantMaxScripts int
+	}{
+		{
+			name:      "a quota",
+			limits:    limitsForStreams,
+			roundTrip: time.Millisecond,
+			// Each asks for 5 ms, and takes 4 scripts: a charge, two tries for a permit, and a refund.
+			wantMaxScripts: (firstAskers + 400/20) * 4,
+		},
+		{
+			name:           "asking takes longer than the deny cache lasts",
+			limits:         limitsForStreams,
+			roundTrip:      6 * time.Millisecond,
+			wantMaxScripts: (firstAskers + 400/35) * 4,
+		},
+		{
+			name:           "a rate with a queue",
+			limits:         limitsForStreams + "      - {key_by: ip, rps: 1000, wait_ms: 1000}",
+			roundTrip:      time.Millisecond,
+			wantMaxScripts: (firstAskers + 400/20) * 5, // and one script for the rate
+		},
+		{
+			name: "a limit with a queue before a global one",
+			limits: `
+      - {key_by: ip, concurrency: 50, wait_ms: 1000}
+      - {key_by: global, concurrency: 4}
+`,
+			roundTrip:      time.Millisecond,
+			wantMaxScripts: (firstAskers + 400/20) * 4, // a permit, two tries for the other, and a release
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			inBubble(t, hang, func(b *bubble) {
+				redis := b.startRedis()
+				holder := b.startWithLimit(test.limits)
+				flooded := b.startWithLimit(test.limits)
+				for range 4 {
+					holder.dial(getRequest)
+				}
+				flooded.get("/a") // learns that the limit is full
 
-		if len(statuses) != 1 || statuses[http.StatusTooManyRequests] < 7000 { // 40 on each connection
-			b.Errorf("got the statuses %v, want only 429, about 8,000 times", statuses)
-		}
-		// At first, as many requests ask as there are permits. Then one asks for 5 ms after each 15 ms of the deny
-		// cache. Each takes 4 scripts: a charge, two tries for a permit, and a refund.
-		const want = (4 + 200/20) * 4
-		if got := redis.Scripts() - before; got > want {
-			b.Errorf("the flood has cost %d scripts, want at most %d", got, want)
-		}
-	})
+				// The flood begins when the deny cache has long lapsed.
+				time.Sleep(2 * time.Second)
+				redis.SetLag(test.roundTrip)
+				before := redis.Scripts()
+				statuses := flooded.flood(getRequest, 400*time.Millisecond)
+
+				if len(statuses) != 1 || statuses[http.StatusTooManyRequests] < 12_000 { // up to 80 on each connection
+					b.Errorf("got the statuses %v, want only 429, over 12,000 times", statuses)
+				}
+				if got := redis.Scripts() - before; got > test.wantMaxScripts {
+					b.Errorf("the flood has cost %d scripts, want at most %d", got, test.wantMaxScripts)
+				}
+			})
+		})
+	}
+}
+
+// Each request that ends frees one place. Only one request of the flood may ask for it.
+func TestFloodCostsFewScriptsForEachServedRequest(t *testing.T) {
+	t.Parallel()
+	takeTenMillis := func(http.ResponseWriter, *http.Request) { time.Sleep(10 * time.Millisecond) }
+
+	for _, limit := range []string{`{concurrency: 2}`, `{concurrency: 2, wait_ms: 20}`} {
+		t.Run(testutil.CaseName(limit), func(t *testing.T) {
+			inBubble(t, takeTenMillis, func(b *bubble) {
+				redis := b.startDistantRedis()
+				node := b.startWithLimit(limit)
+				node.get("/a") // learns how long a request takes
+				node.flood(getRequest, 100*time.Millisecond)
+
+				before := redis.Scripts()
+				served := node.flood(getRequest, 400*time.Millisecond)[http.StatusOK]
+
+				// A permit is held for 10 ms, and a round trip or two.
+				if want := 2 * 400 / 13; served < want {
+					b.Errorf("%d requests were served, want at least %d", served, want)
+				}
+				// Each takes a permit and releases it. Another request then finds that the limit is full, in two tries.
+				if got, want := redis.Scripts()-before, 4*served+20; got > want {
+					b.Errorf("%d served requests have cost %d scripts, want at most %d", served, got, want)
+				}
+			})
+		})
+	}
 }
 
 // The defence against floods must not refuse requests for which there are permits.
@@ -141,11 +210,12 @@ func TestRefusedFloodCostsALockoutFewScripts(t *testing.T) {
 				before := redis.Scripts()
 				statuses := node.flood(request, 200*time.Millisecond)
 
-				if len(statuses) != 1 || statuses[http.StatusTooManyRequests] < 6000 { // 30 to 40 on each connection
-					b.Errorf("got the statuses %v, want only 429, over 6,000 times", statuses)
+				if len(statuses) != 1 || statuses[http.StatusTooManyRequests] < 7000 { // up to 40 on each connection
+					b.Errorf("got the statuses %v, want only 429, over 7,000 times", statuses)
 				}
-				// It takes 21 refusals to count as a flood. By then, each connection can have begun one more read.
-				if got, want := redis.Scripts()-before, 21+200; got > want {
+				// It takes 21 refusals to count as a flood. 40 requests arrive each millisecond, and are refused within
+				// two.
+				if got, want := redis.Scripts()-before, 21+2*40; got > want {
 					b.Errorf("the flood has cost %d scripts, want at most %d", got, want)
 				}
 			})
@@ -212,5 +282,25 @@ func TestQueuedRequestsDoNotCountAsAsking(t *testing.T) {
 
 		node.expectResponse(queued, http.StatusOK)
 		node.expectResponse(next, http.StatusOK)
+	})
+}
+
+// By the time that a request has waited for one permit, the next limit can have room.
+func TestFullLimitDoesNotRejectBeforeTheQueueOfAnother(t *testing.T) {
+	t.Parallel()
+	inBubble(t, takeASecond, func(b *bubble) {
+		b.startRedis()
+		node := b.startWithLimit(`
+      - {key_by: "header:X-Team", concurrency: 1, wait_ms: 5000}
+      - {key_by: global, concurrency: 1}
+`)
+		node.dial(getStart + "X-Team: ann\r\n\r\n") // holds both permits for a second
+
+		if got := node.get("/a", "X-Team", "bob"); got != http.StatusTooManyRequests {
+			b.Errorf("Bob got %d, want 429", got)
+		}
+		if got := node.get("/a", "X-Team", "ann"); got != http.StatusOK {
+			b.Errorf("Ann got %d, want 200", got)
+		}
 	})
 }
