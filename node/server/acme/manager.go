@@ -169,8 +169,8 @@ func (m *Manager) keepCertificate(ctx context.Context, domain string) {
 	for ctx.Err() == nil {
 		isSynced := m.syncWithStore(ctx, domain)
 		if isSynced && isDue(m.Certificate(domain)) {
-			hasLock := m.store.lock(ctx, domain, retryTime)
-			if hasLock {
+			hasLock, err := m.store.lock(ctx, domain, retryTime)
+			if hasLock && err == nil { // otherwise, the next check tries again
 				m.renew(ctx, domain)
 			}
 		}

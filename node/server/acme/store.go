@@ -52,14 +52,12 @@ func (s *store) put(ctx context.Context, name string, value []byte) error {
 	return s.values.Put(ctx, s.fullName(name), value)
 }
 
-// lock tries to take the lock with this name, which expires after d. It returns false if the lock is taken, or if the
-// store cannot be reached.
-func (s *store) lock(ctx context.Context, name string, d time.Duration) bool {
+// lock tries to take the lock with this name, which expires after d. It returns false if the lock is taken.
+func (s *store) lock(ctx context.Context, name string, d time.Duration) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 
-	locked, err := s.locks.Lock(ctx, s.fullName(name), d)
-	return err == nil && locked
+	return s.locks.Lock(ctx, s.fullName(name), d)
 }
 
 // unlock releases the lock with this name. It takes no context, because it must also work while the node is stopping.

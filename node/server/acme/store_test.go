@@ -57,7 +57,9 @@ func TestNamesInTheStore(t *testing.T) {
 	shared := newMemory()
 	certificates := &store{values: shared, locks: shared, authority: "https://ca.example/directory"}
 
-	certificates.lock(t.Context(), "a.example", time.Minute)
+	if _, err := certificates.lock(t.Context(), "a.example", time.Minute); err != nil {
+		t.Fatal(err)
+	}
 	for _, name := range []string{"a.example", tokensName} { // a certificate, and the challenges
 		if err := certificates.put(t.Context(), name, []byte("value")); err != nil {
 			t.Fatal(err)

@@ -64,10 +64,8 @@ func (t *tokens) put(ctx context.Context, domain, token string) error {
 	defer func() { <-t.writing }()
 
 	// Other nodes can order certificates for other domains at the same time.
-	for !t.store.lock(ctx, tokensName, writeLockTime) {
-		if !deadline.Sleep(ctx, writeLockPause) {
-			return fmt.Errorf("cannot lock the certificate store: %w", ctx.Err())
-		}
+	if err := t.waitForLock(ctx); err != nil {
+		return fmt.Errorf("cannot lock the certificate store: %w", err)
 	}
 	defer t.store.unlock(tokensName)
 
@@ -83,6 +81,19 @@ func (t *tokens) put(ctx context.Context, domain, token string) error {
 		return err
 	}
 	return t.store.put(ctx, tokensName, text)
+}
+
+// waitForLock takes the lock of the tokens.
+func (t *tokens) waitForLock(ctx context.Context) error {
+	for {
+		hasLock, err := t.store.lock(ctx, tokensName, writeLockTime)
+		if hasLock || err != nil {
+			return err
+		}
+		if !deadline.Sleep(ctx, writeLockPause) {
+			return ctx.Err()
+		}
+	}
 }
 
 // get returns the token of the latest challenge for a domain. It waits for the next read, because one that has already
