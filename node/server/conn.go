@@ -459,7 +459,7 @@ func (c *Conn) linger() {
 		}
 
 		_ = c.socket.SetReadDeadline(now.Add(lingerCheckInterval))
-		n, err := io.Copy(io.Discard, c.socket)
+		n, err := io.Copy(io.Discard, &fairConn{Conn: c.socket, conn: c})
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return // the connection is closed or broken
 		}

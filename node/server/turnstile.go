@@ -4,6 +4,7 @@ import (
 	"net"
 	"net/netip"
 	"runtime"
+	"sync/atomic"
 )
 
 // turnstile keeps one client address from filling the run queue of Go's scheduler.
@@ -13,8 +14,8 @@ import (
 // a few of its goroutines at a time enter the run queue with new work. The others sleep. That is fair queuing by
 // address, and it refuses nothing: on a node with free CPU, the run queue is empty, and passing takes no time.
 //
-// New work is each read from the socket, and each request that has shared its read with others: a pipelined request or
-// an HTTP/2 stream.
+// New work follows each read from the socket, and each 64 KiB that are written to it. So does each request that has
+// shared its read with others: a pipelined request or an HTTP/2 stream.
 type turnstile struct {
 	client  netip.Addr    // see [Options.LimitAddr]
 	permits chan struct{} // a semaphore with one permit for each core, so that a single client can use them all
@@ -67,18 +68,31 @@ func (l *listener) leaveTurnstileLocked(conn *Conn) {
 	}
 }
 
-// fairConn passes the turnstile of its client after each read, because what was read causes work. It sits below TLS, so
-// that handshakes count too.
+// bytesPerPass is how much a connection writes between two passes of the turnstile.
+const bytesPerPass = 64 << 10
+
+// fairConn passes the turnstile of its client as it reads and writes. It sits below TLS, so that handshakes count too.
 type fairConn struct {
 	net.Conn
 
-	conn *Conn
+	conn    *Conn
+	written atomic.Int64 // bytes since the last pass in Write
 }
 
 // Read implements [net.Conn].
 func (c *fairConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 {
+		c.conn.turnstile.pass()
+	}
+	return n, err
+}
+
+// Write implements [net.Conn].
+func (c *fairConn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	if c.written.Add(int64(n)) >= bytesPerPass {
+		c.written.Store(0)
 		c.conn.turnstile.pass()
 	}
 	return n, err

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/valyala/fasthttp"
 	"golang.org/x/net/http2"
@@ -100,20 +101,17 @@ func TestOneAddressCannotFillTheRunQueue(t *testing.T) {
 		sent           string // on each connection
 		worksPerConn   int    // default: 1
 		isTLS, isProxy bool
-		wantHeldBack   bool
 	}{
-		{name: "requests", conns: 100, sent: request, wantHeldBack: true},
-		{name: "pipelining", conns: 100, sent: strings.Repeat(request, 50), worksPerConn: 50, wantHeldBack: true},
-		{name: "HTTP/2 streams", conns: 1, sent: http2Requests(100), worksPerConn: 100, wantHeldBack: true},
-		{name: "TLS handshakes", conns: 100, sent: clientHello(clientTLS), isTLS: true, wantHeldBack: true},
+		{name: "requests", conns: 100, sent: request},
+		{name: "pipelining", conns: 100, sent: strings.Repeat(request, 50), worksPerConn: 50},
+		{name: "HTTP/2 streams", conns: 1, sent: http2Requests(100), worksPerConn: 100},
+		{name: "TLS handshakes", conns: 100, sent: clientHello(clientTLS), isTLS: true},
 		{
-			name:         "the PROXY protocol",
-			conns:        100,
-			sent:         "PROXY TCP4 192.0.2.1 192.0.2.9 1000 80\r\n" + request,
-			isProxy:      true,
-			wantHeldBack: true,
+			name:    "the PROXY protocol",
+			conns:   100,
+			sent:    "PROXY TCP4 192.0.2.1 192.0.2.9 1000 80\r\n" + request,
+			isProxy: true,
 		},
-		{name: "a trusted proxy has many clients", conns: 100, sent: request, isProxy: true, wantHeldBack: false},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -143,14 +141,44 @@ func TestOneAddressCannotFillTheRunQueue(t *testing.T) {
 
 			// One goroutine passes in each round of the scheduler, and stays for five more. 20 leaves a wide margin.
 			longest := queue.waitForLongest(t, test.conns*cmp.Or(test.worksPerConn, 1))
-			if test.wantHeldBack && longest > 20 {
+			if longest > 20 {
 				t.Errorf("%d goroutines of one address were in the run queue, want at most 20", longest)
 			}
-			server.listener.mu.Lock()
-			turnstiles := len(server.listener.turnstiles)
-			server.listener.mu.Unlock()
-			if !test.wantHeldBack && turnstiles > 0 {
-				t.Error("the proxy has a turnstile")
+		})
+	}
+}
+
+// Downloads and a lingering close need no request, and no read of the HTTP server, to go on.
+func TestLongTransfersPassTheTurnstile(t *testing.T) {
+	t.Parallel()
+	transfers := map[string]func(client net.Conn, conn *Conn){
+		"a download": func(client net.Conn, conn *Conn) {
+			go func() { _, _ = io.Copy(io.Discard, client) }()
+			for range 4 {
+				testutil.Must(conn.Write(make([]byte, 16<<10)))
+			}
+		},
+		"a lingering close": func(client net.Conn, conn *Conn) {
+			testutil.Must(io.WriteString(client, "the rest of a body"))
+			_ = client.Close()
+			conn.linger()
+		},
+	}
+	for name, transfer := range transfers {
+		t.Run(name, func(t *testing.T) {
+			client, accepted := connectTo(t, newServer(t, defaultOptions).port())
+			defer accepted.Close()
+
+			// The test takes the place of the semaphore, and so sees a pass.
+			conn := unwrap(accepted)
+			conn.turnstile.permits = make(chan struct{})
+			go transfer(client, conn)
+
+			select {
+			case <-conn.turnstile.permits:
+				conn.turnstile.permits <- struct{}{}
+			case <-time.After(testutil.Timeout):
+				t.Error("the transfer has not passed the turnstile")
 			}
 		})
 	}
@@ -162,6 +190,19 @@ func trustLoopback(addr netip.Addr) netip.Addr {
 		return netip.Addr{}
 	}
 	return addr
+}
+
+// All clients behind the proxy would otherwise have the share of one address.
+func TestTrustedProxyHasNoTurnstile(t *testing.T) {
+	t.Parallel()
+	server := newServer(t, func(o *Options) { o.LimitAddr = trustLoopback })
+
+	_, accepted := connectTo(t, server.port())
+	defer accepted.Close()
+
+	if unwrap(accepted).turnstile != nil {
+		t.Error("the proxy has a turnstile")
+	}
 }
 
 // Otherwise, each address that has ever connected would stay in memory.
