@@ -67,7 +67,7 @@ func describeMissingRate(path string, quota *RateLimit, route int) string {
 		keyBy = limiter.ScopeUser
 	}
 
-	return fmt.Sprintf("%s is a quota without a rate for some or all callers of routes[%d], so a flood of refunded "+
-		"requests can keep Redis busy. Beside it, add a limit such as {key_by: %s, rps: 10}, without shadow, "+
-		"cost_from or an unlimited plan.", path, route, keyBy)
+	return fmt.Sprintf("%s is a quota without a rate for some or all callers of routes[%d]. Requests that cannot be "+
+		"sent are refunded, so a flood of them can keep Redis busy. Beside it, add a limit such as "+
+		"{key_by: %s, rps: 10}. See docs/operate/redis.md#sizing.", path, route, keyBy)
 }

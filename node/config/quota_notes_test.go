@@ -16,9 +16,9 @@ func TestQuotaWithoutRateGetsOneNote(t *testing.T) {
 		{
 			name: "a quota alone",
 			text: routeWith(`auth_required: true, rate_limit: {key_by: user, quota: 100, per: day}`),
-			want: "routes[0].rate_limit is a quota without a rate for some or all callers of routes[0], so a flood " +
-				"of refunded requests can keep Redis busy. Beside it, add a limit such as {key_by: user, rps: 10}, " +
-				"without shadow, cost_from or an unlimited plan.",
+			want: "routes[0].rate_limit is a quota without a rate for some or all callers of routes[0]. Requests " +
+				"that cannot be sent are refunded, so a flood of them can keep Redis busy. Beside it, add a limit " +
+				"such as {key_by: user, rps: 10}. See docs/operate/redis.md#sizing.",
 		},
 		{
 			name: "a global quota needs a rate by address",

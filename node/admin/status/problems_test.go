@@ -384,10 +384,10 @@ func TestBreakerWithoutRequestsIsOnlyANote(t *testing.T) {
 func TestShortageOfCPUIsANote(t *testing.T) {
 	t.Parallel()
 	member := func(name string, lagMS float64) Member { return Member{Name: name, Stats: Stats{CPULagMS: lagMS}} }
-	const advice = "for it; add CPU or nodes, unless a client causes it"
+	const advice = "; add CPU or nodes, or block a flood"
 
 	expectFindings(t, "one node", View{Members: []Member{member("a", 0), member("b", 80)}},
-		"note: node b is short of CPU: each step of a request waits up to 80 ms "+advice)
+		"note: node b is short of CPU: each step of a request waits up to 80 ms"+advice)
 	expectFindings(t, "two nodes", View{Members: []Member{member("a", 1500), member("b", 80)}},
-		"note: 2 nodes are short of CPU (a, b): each step of a request waits up to 1.5 s "+advice)
+		"note: 2 nodes are short of CPU (a, b): each step of a request waits up to 1.5 s"+advice)
 }

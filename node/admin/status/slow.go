@@ -62,8 +62,7 @@ func cpuNotes(view *View) []Problem {
 		}
 	}
 
-	cause := "each step of a request waits up to " + FormatMS(longest) + " for it; " +
-		"add CPU or nodes, unless a client causes it"
+	cause := "each step of a request waits up to " + FormatMS(longest) + "; add CPU or nodes, or block a flood"
 	switch len(names) {
 	case 0:
 		return nil
