@@ -17,15 +17,16 @@ const (
 	// denyCacheTime is how long after a rejection by Redis a node rejects further requests without a call.
 	denyCacheTime = 15 * time.Millisecond
 
-	// floodTime is how long after any rejection there may be only as many contenders as places are known to be free.
-	// It outlasts the deny cache, and a flood keeps extending it.
-	floodTime = 2 * denyCacheTime
+	// contendersPerPlace is how many requests may ask for each permit or place in the queue. A request asks for up to
+	// three round trips: for its rates, its quotas and the permit. It then holds the permit for at least one. So the
+	// permits could not serve more requests than that.
+	contendersPerPlace = 3
 
-	// contendedTime is how long after any rejection there may be contendersPerPermit contenders for each permit, which
-	// bounds the start of the next flood. A request asks for up to three round trips: for its rates, its quotas and the
-	// permit. It then holds the permit for at least one. So the permits could not serve more requests than that.
-	contendedTime       = time.Minute
-	contendersPerPermit = 3
+	// floodTime is how long after any rejection only the places count that are known to be free. It outlasts the deny
+	// cache, and a flood keeps extending it.
+	floodTime = 2 * denyCacheTime
+	// contendedTime is how long after any rejection all places count. That bounds the start of the next flood.
+	contendedTime = time.Minute
 )
 
 // Contender is a request on its way to [Set.Acquire].
@@ -40,15 +41,18 @@ type Contender struct {
 // Contend rejects a request if its limit is known to be full, or if enough other requests are about to find out. It
 // takes no permit, and does not call Redis. Call it before the request is charged to other limits.
 //
+// mayWaitFirst means that an earlier limit has a queue. That queue can spread a burst of any size over time, so the
+// request is rejected only if this limit is full right now.
+//
 // Unless the request is rejected, the caller must call [Contender.Done] as soon as Acquire has returned, the request
 // waits in any queue, or something else has rejected it.
-func (s *Set) Contend(b limiter.Bucket) (_ Contender, _ limiter.Decision, isRejected bool) {
+func (s *Set) Contend(b limiter.Bucket, mayWaitFirst bool) (_ Contender, _ limiter.Decision, isRejected bool) {
 	limit := b.Limit
 	if limit.Shadow {
 		return Contender{}, limiter.Decision{}, false
 	}
 
-	contender, isRejected := s.contend(s.keyOf(b), limit)
+	contender, isRejected := s.contend(s.keyOf(b), limit, mayWaitFirst)
 	if !isRejected {
 		return contender, limiter.Decision{}, false
 	}
@@ -60,7 +64,7 @@ func (s *Set) Contend(b limiter.Bucket) (_ Contender, _ limiter.Decision, isReje
 }
 
 // contend makes the decision of [Set.Contend].
-func (s *Set) contend(key string, limit *limiter.Limit) (_ Contender, isRejected bool) {
+func (s *Set) contend(key string, limit *limiter.Limit, mayWaitFirst bool) (_ Contender, isRejected bool) {
 	isLocal := s.limiter.Cluster().Local
 	now := time.Now()
 
@@ -75,19 +79,21 @@ func (s *Set) contend(key string, limit *limiter.Limit) (_ Contender, isRejected
 	}
 
 	contender := Contender{ExpectsWait: hasQueue(limit) && sem.freePermits == 0}
+	queueRoom := sem.queueRoom(limit.Wait)
 	sinceRejection := now.Sub(sem.rejectedAt)
-	if sinceRejection >= contendedTime {
+
+	var places int
+	switch {
+	case sinceRejection < floodTime:
+		places = sem.freePermits + max(queueRoom-sem.waiting, 0)
+	case sinceRejection < contendedTime && !mayWaitFirst:
+		places = limit.Capacity + queueRoom
+	default:
 		return contender, false
 	}
 
-	// During a flood, one request may ask even if nothing is known to be free. Its reply tells the others.
-	queueRoom := sem.queueRoom(limit.Wait)
-	maxContenders := contendersPerPermit*limit.Capacity + queueRoom
-	if sinceRejection < floodTime {
-		freePlaces := sem.freePermits + max(queueRoom-sem.waiting, 0)
-		maxContenders = max(freePlaces, 1)
-	}
-
+	// One request may ask even if nothing is known to be free. Its reply tells the others.
+	maxContenders := max(contendersPerPlace*places, 1)
 	if sem.contenders >= maxContenders {
 		sem.rejectedAt = now
 		return Contender{}, true

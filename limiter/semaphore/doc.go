@@ -16,7 +16,7 @@
 //  6. During a Redis outage, each of N nodes has 1/N of the permits, but at least one, and a queue of its own. Nodes
 //     with Redis leave that share to each node that has lost Redis.
 //  7. After a rejection by Redis, a node rejects further requests without a call for 15 ms. It also bounds how
-//     many requests ask at once: during a flood, to the places that it knows to be free. See [Set.Contend].
+//     many requests ask at once: during a flood, to three for each place that it knows to be free. See [Set.Contend].
 //
 // # Trade-offs
 //

@@ -436,6 +436,9 @@ func TestPermitReleasedWhileAnOutageEndsIsFreeSoon(t *testing.T) {
 	})
 }
 
+// noEarlierQueue is the argument of [Set.Contend] for a request that cannot wait before it asks for its permit.
+const noEarlierQueue = false
+
 // A cached rejection says nothing about a limit that has been raised since.
 func TestContendIgnoresTheRejectionOfALowerNumber(t *testing.T) {
 	t.Parallel()
@@ -448,10 +451,10 @@ func TestContendIgnoresTheRejectionOfALowerNumber(t *testing.T) {
 		defer first.release()
 		acquire(t.Context(), node, original) // is rejected, which the node caches for 15 ms
 
-		if _, _, isRejected := node.Contend(original); !isRejected {
+		if _, _, isRejected := node.Contend(original, noEarlierQueue); !isRejected {
 			t.Error("the limit is not known to be full")
 		}
-		if _, _, isRejected := node.Contend(raised); isRejected {
+		if _, _, isRejected := node.Contend(raised, noEarlierQueue); isRejected {
 			t.Error("the raised limit counts as full")
 		}
 	})
@@ -468,7 +471,7 @@ func TestContendersAreBoundedAfterARejection(t *testing.T) {
 			t.Helper()
 			got := 0
 			for range 10 {
-				if contender, _, isRejected := node.Contend(ann); !isRejected {
+				if contender, _, isRejected := node.Contend(ann, noEarlierQueue); !isRejected {
 					defer contender.Done()
 					got++
 				}
@@ -493,15 +496,15 @@ func TestContendersAreBoundedAfterARejection(t *testing.T) {
 		expectContenders("when the deny cache lapses", 1)
 
 		request := acquire(t.Context(), node, ann)
-		expectContenders("after a reply with two free permits", 2)
+		expectContenders("after a reply with two free permits", 6) // three for each
 
 		releaseReplies := redis.HoldReplies()
 		request.release()
-		expectContenders("after a release", 3)
+		expectContenders("after a release", 9)
 		releaseReplies()
 
 		wait(time.Second)
-		expectContenders("after a pause", 9) // three for each permit
+		expectContenders("after a pause", 9)
 
 		wait(time.Minute)
 		expectContenders("a minute after the last rejection", 10)

@@ -73,12 +73,14 @@ func TestFloodAtAFullConcurrencyLimitCostsFewScripts(t *testing.T) {
 		name           string
 		limits         string
 		roundTrip      time.Duration
+		pause          time.Duration // between the first rejection and the flood
 		wantMaxScripts int
 	}{
 		{
 			name:      "a quota",
 			limits:    limitsForStreams,
 			roundTrip: time.Millisecond,
+			pause:     2 * time.Second,
 			// Each asks for 5 ms, and takes 4 scripts: a charge, two tries for a permit, and a refund.
 			wantMaxScripts: (firstAskers + 400/20) * 4,
 		},
@@ -86,6 +88,7 @@ func TestFloodAtAFullConcurrencyLimitCostsFewScripts(t *testing.T) {
 			name:           "asking takes longer than the deny cache lasts",
 			limits:         limitsForStreams,
 			roundTrip:      6 * time.Millisecond,
+			pause:          2 * time.Second,
 			wantMaxScripts: (firstAskers + 400/35) * 4,
 		},
 		{
@@ -115,8 +118,7 @@ func TestFloodAtAFullConcurrencyLimitCostsFewScripts(t *testing.T) {
 				}
 				flooded.get("/a") // learns that the limit is full
 
-				// The flood begins when the deny cache has long lapsed.
-				time.Sleep(2 * time.Second)
+				time.Sleep(test.pause)
 				redis.SetLag(test.roundTrip)
 				before := redis.Scripts()
 				statuses := flooded.flood(getRequest, 400*time.Millisecond)
@@ -132,7 +134,7 @@ func TestFloodAtAFullConcurrencyLimitCostsFewScripts(t *testing.T) {
 	}
 }
 
-// Each request that ends frees one place. Only one request of the flood may ask for it.
+// Each request that ends frees one place. Only three requests of the flood may ask for it.
 func TestFloodCostsFewScriptsForEachServedRequest(t *testing.T) {
 	t.Parallel()
 	takeTenMillis := func(http.ResponseWriter, *http.Request) { time.Sleep(10 * time.Millisecond) }
@@ -152,8 +154,8 @@ func TestFloodCostsFewScriptsForEachServedRequest(t *testing.T) {
 				if want := 2 * 400 / 13; served < want {
 					b.Errorf("%d requests were served, want at least %d", served, want)
 				}
-				// Each takes a permit and releases it. Another request then finds that the limit is full, in two tries.
-				if got, want := redis.Scripts()-before, 4*served+20; got > want {
+				// Each takes a permit and releases it. Three more find that the limit is full, in two tries each.
+				if got, want := redis.Scripts()-before, (2+3*2)*served; got > want {
 					b.Errorf("%d served requests have cost %d scripts, want at most %d", served, got, want)
 				}
 			})
@@ -303,4 +305,43 @@ func TestFullLimitDoesNotRejectBeforeTheQueueOfAnother(t *testing.T) {
 			b.Errorf("Ann got %d, want 200", got)
 		}
 	})
+}
+
+// A queue spreads a burst over time, so the concurrency limit behind it never gets the whole burst at once.
+func TestBurstIsQueuedSoonAfterARejection(t *testing.T) {
+	t.Parallel()
+	queues := []string{
+		`{key_by: "header:X-Team", rps: 1, burst: 1, wait_ms: 25000}`,
+		`{key_by: "header:X-Team", concurrency: 1, wait_ms: 25000}`,
+	}
+	takeHalfASecond := func(http.ResponseWriter, *http.Request) { time.Sleep(500 * time.Millisecond) }
+
+	for _, queue := range queues {
+		t.Run(testutil.CaseName(queue), func(t *testing.T) {
+			inBubble(t, takeHalfASecond, func(b *bubble) {
+				b.startDistantRedis()
+				node := b.startWithLimit(`[` + queue + `, {key_by: global, concurrency: 2}]`)
+				send := func(team string) *bufio.Reader {
+					_, response := node.dial(getStart + "X-Team: " + team + "\r\n\r\n")
+					return response
+				}
+
+				// Three teams ask at once, and the global limit refuses the last one.
+				for _, team := range []string{"ann", "bob", "eve"} {
+					send(team)
+					time.Sleep(10 * time.Millisecond)
+				}
+				node.expectLog(`"status":429`)
+				time.Sleep(5 * time.Second)
+
+				var responses []*bufio.Reader
+				for range 10 {
+					responses = append(responses, send("ann"))
+				}
+				for _, response := range responses {
+					node.expectResponse(response, http.StatusOK)
+				}
+			})
+		})
+	}
 }
