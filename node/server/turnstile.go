@@ -14,7 +14,7 @@ import (
 // a few of its goroutines at a time enter the run queue with new work. The others sleep. That is fair queuing by
 // address, and it refuses nothing: on a node with free CPU, the run queue is empty, and passing takes no time.
 //
-// New work follows each read from the socket, and each 64 KiB that are written to it. So does each request that has
+// New work follows each read from the socket, and each 256 KiB that are written to it. So does each request that has
 // shared its read with others: a pipelined request or an HTTP/2 stream.
 type turnstile struct {
 	client  netip.Addr    // see [Options.LimitAddr]
@@ -69,7 +69,7 @@ func (l *listener) leaveTurnstileLocked(conn *Conn) {
 }
 
 // bytesPerPass is how much a connection writes between two passes of the turnstile.
-const bytesPerPass = 64 << 10
+const bytesPerPass = 256 << 10
 
 // fairConn passes the turnstile of its client as it reads and writes. It sits below TLS, so that handshakes count too.
 type fairConn struct {

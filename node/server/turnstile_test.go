@@ -154,7 +154,7 @@ func TestLongTransfersPassTheTurnstile(t *testing.T) {
 	transfers := map[string]func(client net.Conn, conn *Conn){
 		"a download": func(client net.Conn, conn *Conn) {
 			go func() { _, _ = io.Copy(io.Discard, client) }()
-			for range 4 {
+			for range bytesPerPass / (16 << 10) {
 				testutil.Must(conn.Write(make([]byte, 16<<10)))
 			}
 		},
