@@ -86,10 +86,11 @@ type timeoutContext struct {
 
 // Err implements [context.Context].
 func (c timeoutContext) Err() error {
-	if errors.Is(context.Cause(c.Context), context.DeadlineExceeded) {
+	err := c.Context.Err()
+	if err != nil && errors.Is(context.Cause(c.Context), context.DeadlineExceeded) {
 		return context.DeadlineExceeded
 	}
-	return c.Context.Err()
+	return err
 }
 
 // Value implements [context.Context]. It skips the embedded context, which package context would find through Value.
