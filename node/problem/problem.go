@@ -89,6 +89,16 @@ var (
 	HTTPVersion          = define(505, "http-version", "HTTP version not supported.")
 )
 
+// AmbiguousSuffix is [AmbiguousPath] for a path such as /app.js beside a protected /app. Honest requests meet it too, so
+// its title says what to do.
+//
+//nolint:gochecknoglobals // a constant
+var AmbiguousSuffix = &Problem{
+	Status: AmbiguousPath.Status,
+	Code:   AmbiguousPath.Code,
+	Title:  "Some servers would ignore the suffix of this path, so it needs a route of its own.",
+}
+
 // CodeRejected is the code of an error for which a middleware has chosen the status and the title.
 const CodeRejected = "rejected"
 

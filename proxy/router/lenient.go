@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"errors"
 	"iter"
 	"path"
@@ -15,9 +16,9 @@ import (
 // anyway. The caller can then keep the request from bypassing the rules of those routes.
 //
 // Servers are less strict than [Router]. Some ignore the case, a trailing slash, matrix parameters (the ";a=b" in
-// /x;a=b) or the method. Some decode escapes twice, and some run /a.php for /a.php/x. A client could use this to reach
-// a protected path through an open route. For example, /ADMIN matches the route /* and not the route /admin, but the
-// upstream may serve its admin page for it.
+// /x;a=b) or the method. Some decode escapes twice, run /a.php for /a.php/x, or serve /a for /a.json. A client could
+// use this to reach a protected path through an open route. For example, /ADMIN matches the route /* and not the route
+// /admin, but the upstream may serve its admin page for it.
 //
 // Each way in which a server may interpret a path is called a reading of that path.
 type LenientRouter struct {
@@ -43,6 +44,9 @@ const (
 	ByMethod
 	// ByPathInfo means that the path continues after a file name (PATH_INFO, RFC 3875 section 4.1.5).
 	ByPathInfo
+	// BySuffix means that the path ends in a suffix such as ".json". Rails and Django REST framework take any suffix for
+	// the format of the same resource.
+	BySuffix
 )
 
 // NearMiss is a route whose resource a server may serve for a request, even if the request does not match the route.
@@ -75,7 +79,8 @@ func (m NearMiss) matches(path string) bool {
 type entry struct {
 	NearMiss
 
-	methods *methodTable
+	methods   *methodTable
+	namesFile bool // see [fileName]
 }
 
 func (e entry) accepts(method string) bool { return e.methods.route(method) != noRoute }
@@ -101,6 +106,10 @@ func (e entry) nearMiss(method, path string) (NearMiss, bool) {
 // fileExtension matches the extension in /index.php and /*.cgi, but not the ".0" in /v1.0.
 var fileExtension = regexp.MustCompile(`\.[A-Za-z][^/]*$`)
 
+// fileName matches a pattern whose last segment spells out a name and the dot after it, as /app.js and /app.* do, but
+// not /*.js. Its route is meant for that file, and not for the resource /app.
+var fileName = regexp.MustCompile(`/([^/*:][^/*]*)?\.[^/]*/?$`)
+
 // NewLenient builds a LenientRouter from valid routes.
 func NewLenient(routes []Match) *LenientRouter {
 	l := &LenientRouter{entries: map[*methodTable][]entry{}, twins: map[int]bool{}}
@@ -118,8 +127,9 @@ func NewLenient(routes []Match) *LenientRouter {
 		for _, pattern := range route.Paths {
 			matcher, _, _ := build([]Match{{Paths: []string{pattern}}})
 			e := entry{
-				NearMiss: NearMiss{Route: i, Pattern: pattern, matcher: matcher},
-				methods:  methods,
+				NearMiss:  NearMiss{Route: i, Pattern: pattern, matcher: matcher},
+				methods:   methods,
+				namesFile: fileName.MatchString(pattern),
 			}
 			l.add(route.Hosts, pattern, e)
 
@@ -163,7 +173,7 @@ func (l *LenientRouter) add(hosts []string, pattern string, e entry) {
 // slash, as /faq and /FAQ/ do.
 func (l *LenientRouter) HasTwin(route int) bool { return l.twins[route] }
 
-// These limits bound the CPU time that [LenientRouter.Check] spends on one request. It looks up as many as eight
+// These limits bound the CPU time that [LenientRouter.Check] spends on one request. It looks up as many as nine
 // interpretations of a path, and does so before any rate limit applies. Such requests are cheap to send, because HPACK
 // lets a client repeat a long path with a single byte. If a path exceeds a limit, Check returns [ErrAmbiguous].
 const (
@@ -222,7 +232,9 @@ func (l *LenientRouter) Check(method, host, path string, check func(NearMiss) er
 			}
 		}
 	}
-	return nil
+
+	// Rails does not remove ";", so /;/admin.json is one of its paths /:locale/admin.
+	return l.CheckAsWritten(method, host, path, check)
 }
 
 // CheckAsWritten is like [LenientRouter.Check], but for a server that neither decodes nor cleans the path.
@@ -231,13 +243,64 @@ func (l *LenientRouter) CheckAsWritten(method, host, path string, check func(Nea
 	return err
 }
 
-// checkReading looks up one reading of a path (one way in which a server may interpret it), ignoring case and a
-// trailing slash. It visits the matching patterns, the most specific first, and calls check for their routes. It stops
-// after the first pattern with a route that accepts the request, and reports whether there was one. The routes before
-// that are the ones that the request misses by [ByMethod] or [ByPathInfo], or for which check returns [ErrSkipRoute].
+// checkReading calls check for the routes of one reading of a path (one way in which a server may interpret it), and
+// then for the routes that the reading misses by its suffix. It reports whether a route matches the reading.
 func (l *LenientRouter) checkReading(
 	method, host, reading string, check func(NearMiss) error,
 ) (hasRoute bool, err error) {
+	found, err := l.lookUp(method, host, reading, check)
+	if err != nil || found.hasOwnRoute {
+		return found.hasRoute, err
+	}
+
+	checkStem := func(miss NearMiss) error {
+		// The suffix makes no difference to this pattern. So it hides the less specific ones with and without it.
+		if miss.matches(reading) {
+			return nil
+		}
+
+		// Go on after a harmless route. Beside a public /users, Django serves the guarded /users/ for /users.json.
+		miss.By = BySuffix
+		return cmp.Or(check(miss), ErrSkipRoute)
+	}
+	for stem := range stems(reading) {
+		if _, err := l.lookUp(method, host, stem, checkStem); err != nil {
+			return found.hasRoute, err
+		}
+	}
+	return found.hasRoute, nil
+}
+
+// stems yields a path without the suffix of its last segment, if that has a dot. Rails and Django REST framework cut at
+// the last dot, and Spring before 5.3 at the first. So /a/b.c.d has the stems /a/b.c and /a/b.
+func stems(path string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		segmentStart := strings.LastIndexByte(strings.TrimSuffix(path, "/"), '/') + 1
+		segment := path[segmentStart:]
+
+		first := strings.IndexByte(segment, '.')
+		if first < 0 || !yield(path[:segmentStart+first]) {
+			return
+		}
+		if last := strings.LastIndexByte(segment, '.'); last > first {
+			yield(path[:segmentStart+last])
+		}
+	}
+}
+
+// lookUpResult is what [LenientRouter.lookUp] has found for a path.
+type lookUpResult struct {
+	hasRoute    bool // a route accepts the path and the method
+	hasOwnRoute bool // check has accepted such a route, and its pattern names the file; see [fileName]
+}
+
+// lookUp looks up a path, ignoring case and a trailing slash. It visits the matching patterns, the most specific first,
+// and calls check for their routes. It stops after the first pattern with a route that accepts the request. The routes
+// before that are the ones that the request misses by [ByMethod] or [ByPathInfo], or for which check returns
+// [ErrSkipRoute].
+func (l *LenientRouter) lookUp(
+	method, host, reading string, check func(NearMiss) error,
+) (found lookUpResult, err error) {
 	var stack [maxHost]byte
 	hostName := appendHost(stack[:0], host)
 	normalized := normalize(reading)
@@ -249,13 +312,14 @@ func (l *LenientRouter) checkReading(
 
 	l.tree.search(hostName, normalized, func(table *methodTable) bool {
 		entries := l.entries[table]
-		hasRoute = hasRoute || slices.ContainsFunc(entries, isMatch)
+		found.hasRoute = found.hasRoute || slices.ContainsFunc(entries, isMatch)
 
 		// If /faq and /FAQ both have a route, the upstream evidently tells them apart. So if the request matches one of
 		// them exactly, check only that one.
 		if len(entries) > 1 {
 			if i := slices.IndexFunc(entries, isExactMatch); i >= 0 {
 				if result := check(entries[i].NearMiss); !errors.Is(result, ErrSkipRoute) {
+					found.hasOwnRoute = entries[i].namesFile
 					err = result
 					return true
 				}
@@ -270,16 +334,17 @@ func (l *LenientRouter) checkReading(
 			}
 
 			switch result := check(miss); {
-			case result == nil:
-				isAccepted = isAccepted || isMatch(e)
-			case !errors.Is(result, ErrSkipRoute):
+			case result == nil && isMatch(e):
+				isAccepted = true
+				found.hasOwnRoute = e.namesFile
+			case result != nil && !errors.Is(result, ErrSkipRoute):
 				err = result
 				return true
 			}
 		}
 		return isAccepted
 	})
-	return hasRoute, err
+	return found, err
 }
 
 // maxDecodings is how many times a path is assumed to be percent-decoded at most, by the servers behind the gateway.

@@ -65,6 +65,10 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 			if route.rules.AvoidsGuard(other.rules) {
 				return router.ErrAmbiguous
 			}
+		case miss.By == router.BySuffix: // as in /admin.json
+			if route.rules.AvoidsGuard(other.rules) {
+				return other.errAmbiguousSuffix()
+			}
 		default:
 			// The path differs only in spelling. That is legitimate in two cases: /a often redirects to /a/, and if
 			// there are routes for both /b/* and /B/*, the upstream evidently distinguishes them. Even then, the
@@ -100,4 +104,11 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 // errAmbiguousPath returns the error for an ambiguous path, with the setting that would allow it.
 func (r *Route) errAmbiguousPath() error {
 	return problem.AmbiguousPath.Because("%s is false", r.Setting("allow_ambiguous_path"))
+}
+
+// errAmbiguousSuffix returns the error for a path that misses the guard r only by its suffix. It does not suggest
+// allow_ambiguous_path, which would open the guard to every suffix.
+func (r *Route) errAmbiguousSuffix() error {
+	return problem.AmbiguousSuffix.Because("without its suffix, the path matches %s, which is protected; "+
+		"if it is another resource, write a route for this path", r.Setting("path"))
 }

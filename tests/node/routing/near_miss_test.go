@@ -149,6 +149,95 @@ routes:
   - {path: /a.php/*}
 `, statuses{"GET /a.php/y": 200})
 
+	// Rails and Django REST framework serve /users for /users.json, and Rails does so for any suffix.
+	f("a suffix", `
+routes:
+  - {path: /*}
+  - {path: [/users/*, /export, /api/, /v1.0, /*-admin, "/orders/:id(digits)", "/:locale/staff"], auth_required: true}
+`, statuses{
+		"GET /users.json":          400,
+		"POST /users.json":         400,
+		"GET /users.css":           400,
+		"GET /users.":              400,
+		"GET /users.json/":         400,
+		"GET /users%2Ejson":        400,
+		"GET /users%252Ejson":      400,
+		"GET /users.a%2Fb":         400,
+		"GET /users.a.b":           400,
+		"GET //USERS.json;a":       400,
+		"GET /export.csv":          400,
+		"GET /api/.json":           400,
+		"GET /v1.0.json":           400,
+		"GET /shop-admin.json":     400,
+		"GET /orders/7.json":       400,
+		"GET /en/staff.json":       400,
+		"GET /;/staff.json":        400,
+		"GET /users/7.json":        401,
+		"GET /users-guide.pdf":     200,
+		"GET /users.example/about": 200,
+		"GET /assets/users.js":     200,
+		"GET /orders/new.json":     200,
+	})
+
+	// A route with only a rate or a quota is no guard. /f and /g guard only POST.
+	f("a suffix for each kind of guard", `
+routes:
+  - {path: /*}
+  - {path: /a, allow: [10.0.0.0/8]}
+  - {path: /b, forward_auth: {url: "http://127.0.0.1:1"}}
+  - {path: /c, respond: {status: 404}}
+  - {path: /d, methods: [GET], auth_required: true}
+  - {path: /e/*, auth_required: true}
+  - {path: /e/root, auth_required: true, require: {scope: admin}}
+  - {path: /f, methods: [POST], auth_required: true}
+  - {path: /g, methods: [POST], rate_limit: {key_by: ip, rate: 3, per: hour, cost_from: "status:401"}}
+  - {path: /rate, rate_limit: {rps: 9}}
+  - {path: /quota, rate_limit: {quota: 9, per: day}}
+`, statuses{
+		"GET /a.json":      400,
+		"GET /b.json":      400,
+		"GET /c.json":      400,
+		"GET /d.json":      400,
+		"POST /d.json":     400,
+		"GET /e/root.json": 400,
+		"POST /f.json":     400,
+		"GET /f.json":      200,
+		"POST /g.json":     400,
+		"GET /rate.json":   200,
+		"GET /quota.json":  200,
+	})
+
+	f("a suffix that avoids the limits of plans", `
+plans: {default: [{rps: 9}]}
+routes:
+  - {path: /*, auth_required: true, plans: off}
+  - {path: /reports, auth_required: true}
+`, statuses{"GET /reports.json": 400, "GET /other.json": 401})
+
+	// A pattern must name the file. /*.json is more specific than /a.*, but is not written for /a.json.
+	f("a route for a suffix", `
+routes:
+  - {path: [/*, /app.js, /logo.*, /*.json, /files/*.png]}
+  - {path: /app.css, methods: [GET]}
+  - {path: [/a/*, /app/*, /logo/*, /files/*], auth_required: true}
+`, statuses{
+		"GET /app.js":      200,
+		"GET /app.css":     200,
+		"GET /logo.1.svg":  200,
+		"GET /files/a.png": 200,
+		"POST /app.css":    400,
+		"GET /app.html":    400,
+		"GET /a.json":      400,
+	})
+
+	// Django REST framework serves /users/ for /users.json. /acme/admin is public with and without a suffix.
+	f("a suffix beside public routes", `
+routes:
+  - {path: [/*, /acme/*]}
+  - {path: /users, redirect: /users/}
+  - {path: [/users/*, "/:tenant/admin"], auth_required: true}
+`, statuses{"GET /users.json": 400, "GET /acme/admin.json": 200, "GET /other/admin.json": 400})
+
 	// A method passes only where a route names it for that path. HEAD counts as GET.
 	f("other methods", `
 routes:
@@ -231,7 +320,29 @@ routes:
 routes:
   - {path: /*}
   - {path: /a.php, methods: [GET], auth_required: true, upstream: "http://127.0.0.1:1"}
-`, statuses{"POST /a.php": 200, "GET /a.php/y": 200})
+`, statuses{"POST /a.php": 200, "GET /a.php/y": 200, "GET /a.php.json": 200})
+}
+
+// A script beside a protected prefix of the same name is refused too, and its developer must find out why.
+func TestRefusedSuffixSaysWhatToDo(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `routes:
+  - {path: /*, upstream: "${UPSTREAM}"}
+  - {path: /app/*, upstream: "${UPSTREAM}", auth_required: true}`)
+	const advice = "without its suffix, the path matches routes[1].path, which is protected; " +
+		"if it is another resource, write a route for this path"
+
+	resp := node.Get("/app.js")
+	resp.CheckProblem(t, 400, "ambiguous-path")
+	if !strings.Contains(resp.Body, "needs a route of its own") {
+		t.Errorf("got the body %s, want one that asks for a route", resp.Body)
+	}
+	nodetest.WaitForLog(t, node, advice)
+
+	output := harness.Run(t, []string{"UPSTREAM=http://app"}, "route", "--config", node.File, "GET", "/app.js")
+	if !strings.Contains(output.Stdout, advice) {
+		t.Errorf("gateway route prints %+v, want %q", output, advice)
+	}
 }
 
 // Anybody can send the headers of a preflight, and PHP runs a script whatever the method is.
