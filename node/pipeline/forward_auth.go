@@ -10,6 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
@@ -70,6 +71,11 @@ func (req *request) askAuthService() (rejected bool, err error) {
 	case errors.Is(err, forwardauth.ErrUnavailable):
 		section, url, timeoutMS := req.authServiceSettings()
 		return false, setting.Errorf("%w; %s is %s, %s.timeout_ms is %d", err, section+".url", url, section, timeoutMS)
+	case errors.Is(err, proxy.ErrClientLimit):
+		// err names a setting of the route, which does not apply to the service.
+		section, url, _ := req.authServiceSettings()
+		return false, problem.TooManyConnections.Because(
+			"the address has too many calls to the authorization service in progress; %s is %s", section+".url", url)
 	case err != nil:
 		return false, err
 	case req.service.Denial != nil:

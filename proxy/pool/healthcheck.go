@@ -203,12 +203,12 @@ func (h healthCheck) newRequest(isGRPC bool) *fasthttp.Request {
 }
 
 // recordCheck updates the health of a backend with the result of a check. It ignores the result if health checks have
-// been stopped.
+// been stopped, or if the gateway had no socket for the check.
 func (p *Pool) recordCheck(ctx context.Context, b *Backend, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if ctx.Err() != nil {
+	if ctx.Err() != nil || b.IsOutOfSockets(err) {
 		return
 	}
 

@@ -248,9 +248,9 @@ func (o Outcome) String() string {
 }
 
 // IsUpstreamFailure reports whether the upstream is down, broken or too slow. HeaderTooLarge does not count, because a
-// client can cause it by sending a value that the upstream repeats.
+// client can cause it by sending a value that the upstream repeats. Nor do the gateway's own connection limits.
 func (o Outcome) IsUpstreamFailure() bool {
-	return (DialFailed <= o && o <= Malformed) || o == TimedOut
+	return o == DialFailed || (FailedBeforeWrite <= o && o <= Malformed) || o == TimedOut
 }
 
 // IsRejection reports whether the request was rejected before any of it was sent, because it did not get a working

@@ -112,6 +112,10 @@ type cache struct {
 
 	store   *Store
 	service string // the ID of the service in store
+
+	// isServiceDown means that the service has not answered anybody since its last failure. An entry's own failure
+	// counts only for that long.
+	isServiceDown atomic.Bool
 }
 
 // entry is a cached answer.
@@ -141,7 +145,7 @@ const (
 	revalidateAnswer            // this request must revalidate the answer; others use it meanwhile
 )
 
-// get looks up an answer. After revalidateAnswer, the caller must call put or giveUp.
+// get looks up an answer. After revalidateAnswer, the caller must call put, delete or giveUp.
 func (c *cache) get(k key, now time.Time) (Answer, use) {
 	c.store.mu.Lock()
 	defer c.store.mu.Unlock()
@@ -161,7 +165,7 @@ func (c *cache) get(k key, now time.Time) (Answer, use) {
 
 	// The answer is stale. If another request is already revalidating it, use it during the grace period. After that
 	// period, use it only if the service failed when it was last asked.
-	mayUseStale := age < c.fresh+c.grace || cached.failed
+	mayUseStale := age < c.fresh+c.grace || (cached.failed && c.isServiceDown.Load())
 	if cached.isRevalidating && mayUseStale {
 		return cached.answer, useAnswer
 	}
@@ -174,26 +178,37 @@ func (c *cache) get(k key, now time.Time) (Answer, use) {
 func (c *cache) put(k key, answer Answer, now time.Time) {
 	// Rejections are never cached, and an answer with cookies is for one request only.
 	if answer.Denial != nil || len(answer.Cookies) > 0 || answer.size() > maxAnswerBytes {
-		c.store.replace(c.service, k, nil)
+		c.delete(k)
 		return
 	}
 
+	c.isServiceDown.Store(false)
 	c.store.replace(c.service, k, &entry{answer: answer, storedAt: now})
 }
 
-// hasFailed reports whether the service failed when it was last asked to revalidate an answer.
+// delete removes the cached answer, because the service has given another one.
+func (c *cache) delete(k key) {
+	c.isServiceDown.Store(false)
+	c.store.replace(c.service, k, nil)
+}
+
+// hasFailed reports whether the service failed when it was last asked to revalidate an answer, and is still down.
 func (c *cache) hasFailed(k key) bool {
 	c.store.mu.Lock()
 	defer c.store.mu.Unlock()
 
 	cached := c.store.entries.Use(k[:])
-	return cached != nil && cached.failed
+	return cached != nil && cached.failed && c.isServiceDown.Load()
 }
 
 // giveUp ends a revalidation that has produced no answer, so that another request can try. failed is true if the
 // service has failed, and false if the request has stopped for another reason. It reports whether the old answer is
 // still within stale_if_error_s.
 func (c *cache) giveUp(k key, now time.Time, failed bool) bool {
+	if failed {
+		c.isServiceDown.Store(true)
+	}
+
 	c.store.mu.Lock()
 	defer c.store.mu.Unlock()
 

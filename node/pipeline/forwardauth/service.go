@@ -7,6 +7,9 @@
 // does not work, and the request is rejected. Any other answer is sent to the client. The gateway always fails closed,
 // unless it has a usable cached answer.
 //
+// A stale answer lets a user pass who may have logged out, so it is only for an outage of the service. The gateway's
+// own limits are none, because that user can reach them.
+//
 // Most of its tests are in tests/node/access.
 package forwardauth
 
@@ -112,8 +115,19 @@ type Answer struct {
 	User auth.Principal
 }
 
-// Ask calls the service, unless the answer is cached. If the service fails and no stale answer can be used, the error
-// wraps [ErrUnavailable]. Any other error comes from [Question.OnStart], or means that ctx was canceled or has expired.
+// outcome is what a call says about the service.
+type outcome uint8
+
+const (
+	answered  outcome = iota // the service has responded without a 5xx, even if its answer cannot be used
+	outage                   // the service is unreachable, broken or too slow
+	heldBack                 // a limit that all clients share has stopped or delayed the call, so it says nothing
+	abandoned                // the client has left, has run out of time, or has reached its own limit
+)
+
+// Ask calls the service, unless the answer is cached. If there is no usable answer, not even a stale one, the error
+// wraps [ErrUnavailable]. Any other error comes from [Question.OnStart], wraps [proxy.ErrClientLimit], or means that ctx
+// was canceled or has expired.
 func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 	request := fasthttp.AcquireRequest()
 	defer header.ReleaseRequest(request)
@@ -125,7 +139,8 @@ func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 	}
 
 	if s.answers == nil {
-		return s.send(ctx, request, &q)
+		answer, _, err := s.send(ctx, request, &q)
+		return answer, err
 	}
 
 	key := s.keyOf(&q)
@@ -134,15 +149,19 @@ func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 		return cached, nil
 	}
 
-	answer, err := s.send(ctx, request, &q)
+	answer, result, err := s.send(ctx, request, &q)
 	if err == nil {
 		s.answers.put(key, answer, s.now())
 		return answer, nil
 	}
+	if result == answered {
+		s.answers.delete(key)
+		return Answer{}, err
+	}
 
-	// Fall back to the stale answer, if stale_if_error_s allows it. If OnStart has refused the call, the previous call
-	// for this answer says whether the service is down.
-	hasServiceFailed := errors.Is(err, ErrUnavailable) || (ctx.Err() == nil && s.answers.hasFailed(key))
+	// Fall back to the stale answer, if stale_if_error_s allows it. A service that hangs fills the shared limits too.
+	// So if one of them has held the call back, earlier calls say whether the service is down.
+	hasServiceFailed := result == outage || (result == heldBack && s.answers.hasFailed(key))
 	isStillValid := s.answers.giveUp(key, s.now(), hasServiceFailed)
 	if use == revalidateAnswer && hasServiceFailed && isStillValid {
 		return cached, nil
@@ -167,7 +186,7 @@ func (s *Service) Recall(q Question) (answer Answer, ok bool) {
 }
 
 // send asks the service and waits for the whole answer.
-func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Question) (Answer, error) {
+func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Question) (Answer, outcome, error) {
 	response := &fasthttp.Response{}
 	exchange := &proxy.Exchange{
 		Request:  request,
@@ -185,7 +204,7 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 		exchange.Headers = append(exchange.Headers, proxy.Header(h))
 	}
 	if err := q.OnStart(exchange); err != nil {
-		return Answer{}, err
+		return Answer{}, heldBack, err
 	}
 
 	timeout := time.Duration(s.config.TimeoutMS) * time.Millisecond
@@ -195,7 +214,7 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	_, err := s.upstream.Forward(callCtx, exchange)
+	call, err := s.upstream.Forward(callCtx, exchange)
 	if err == nil {
 		// Forward only limits the time until the header and between reads. Apply timeout_ms to the whole body too.
 		bodyTimer := time.AfterFunc(time.Until(deadline), cancel)
@@ -206,19 +225,39 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 		err = fmt.Errorf("status %d", response.StatusCode())
 	}
 	if err == nil {
-		return s.parseAnswer(response)
+		answer, err := s.parseAnswer(response)
+		return answer, answered, err
 	}
 
-	// If the client has disconnected or its deadline has passed, the service is not to blame, so do not report it as
-	// unavailable.
+	// If the client is the cause, do not report the service as unavailable.
 	clientDeadline, hasDeadline := ctx.Deadline()
-	if ctx.Err() != nil || (hasDeadline && time.Until(clientDeadline) <= 0) {
-		return Answer{}, err
+	hasClientLeft := ctx.Err() != nil || (hasDeadline && time.Until(clientDeadline) <= 0)
+	if hasClientLeft || errors.Is(err, proxy.ErrClientLimit) {
+		return Answer{}, abandoned, err
 	}
 
 	// Do not wrap err. It can be context.Canceled from bodyTimer, which callers would mistake for a client disconnect.
 	//nolint:errorlint // see above
-	return Answer{}, fmt.Errorf("%w: %v", ErrUnavailable, err)
+	return Answer{}, outcomeOf(&call, err), fmt.Errorf("%w: %v", ErrUnavailable, err)
+}
+
+// outcomeOf returns what a call that has failed with err says about the service.
+func outcomeOf(call *proxy.Result, err error) outcome {
+	switch {
+	case call.Status >= fasthttp.StatusInternalServerError:
+		return outage
+	case call.Status != 0:
+		return answered // with a rejection whose body is too large or too slow
+	case call.Tries == 0:
+		return outage // the service has no address, or its breaker is open
+	case errors.Is(err, proxy.ErrTimeout) && call.Waited > 0:
+		return heldBack // the queue for a connection has taken a part of timeout_ms
+	case call.HasUpstreamFailed:
+		return outage
+	case call.WasSent:
+		return answered // with a header that is too large
+	}
+	return heldBack // the connections or the node's sockets are used up
 }
 
 // readAnswer reads the body of a rejection into memory. The body of a 2xx response is not needed, and is only closed.

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -47,6 +48,9 @@ type bubble struct {
 	members    int                        // the number of nodes that each gateway believes in; 0: one
 	middleware middleware.Handlers
 
+	// dialErr makes all new connections to upstreams fail, unless it is nil. It can be set at any time.
+	dialErr atomic.Pointer[syscall.Errno]
+
 	received atomic.Int64 // requests to the upstream
 	upstream *pipes.Listener
 	socketTo string // a real port, see [server.Server.ServePipe]
@@ -75,6 +79,14 @@ func inBubble(t *testing.T, upstream http.HandlerFunc, test func(*bubble)) {
 
 		test(b)
 	})
+}
+
+// dialUpstream opens a connection for a gateway, or fails with dialErr.
+func (b *bubble) dialUpstream(ctx context.Context, network, addr string) (net.Conn, error) {
+	if errno := b.dialErr.Load(); errno != nil {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: *errno}
+	}
+	return b.upstream.Dial(ctx, network, addr)
 }
 
 // startRedis starts a fake Redis, which all gateways that start later share.
@@ -163,7 +175,7 @@ func (g *gateway) buildPipeline(cfg *config.Config, registry *prometheus.Registr
 	g.limiter = limiter.New(options)
 	jwtKeys := keys.New(keys.Options{Log: log, Registerer: registry})
 	g.limits = limits.NewEnforcer(g.limiter, nil, log, time.Now)
-	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Dial: g.upstream.Dial})
+	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Dial: g.dialUpstream})
 	responses := cache.New(cache.Options{
 		MaxBytes:      cfg.Server.MaxCacheBytes,
 		IsClientError: pipeline.IsClientError,
