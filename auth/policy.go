@@ -97,15 +97,16 @@ func (c Credentials) AreAmbiguous() bool {
 	return kind == apiKey && !bytes.Equal(secret, c.APIKey)
 }
 
-// HasUnverifiedCookie reports whether the cookie has a value that [Policy.Authenticate] does not verify, because
-// another credential takes precedence.
-func (c Credentials) HasUnverifiedCookie() bool {
-	if len(c.Cookie) == 0 {
-		return false
+// Verified returns the JWT or the API key that [Policy.Authenticate] verifies. At most one of them is set, and neither
+// if a client certificate decides.
+func (c Credentials) Verified() (token, key []byte) {
+	switch kind, secret := c.pick(); kind {
+	case bearerToken, cookieToken:
+		return secret, nil
+	case apiKey:
+		return nil, secret
 	}
-
-	_, verified := c.pick()
-	return !bytes.Equal(verified, c.Cookie)
+	return nil, nil
 }
 
 // pick selects the one credential that is verified, which is the first that the request has in the order below. If it

@@ -154,6 +154,15 @@ func WithoutCookie(line []byte, name string) []byte {
 	return bytes.TrimSpace(bytes.Join(kept, []byte(";")))
 }
 
+// DeleteCookie removes the cookies with the given name from a request.
+func DeleteCookie(h *fasthttp.RequestHeader, name string) {
+	others := WithoutCookie(Cookies(h), name)
+	Del(h, fasthttp.HeaderCookie)
+	if len(others) > 0 {
+		Add(h, []byte(fasthttp.HeaderCookie), others)
+	}
+}
+
 // CopyTrailers adds the trailer fields of one response to another one.
 func CopyTrailers(from, to *fasthttp.ResponseHeader) {
 	for _, key := range from.PeekTrailerKeys() {
