@@ -112,7 +112,8 @@ func TestHashIsNotEnoughToLogIn(t *testing.T) {
 		"":                      nil,
 	} {
 		t.Run(testutil.CaseName(token), func(t *testing.T) {
-			if got := accounts.withSession(ada.newSession(token, now), now); got != want {
+			opened, _ := accounts.openSession(ada.newSession(token, now))
+			if got := accounts.withToken(opened); got != want {
 				t.Errorf("a session that was made with %q belongs to %v, want %v", token, got, want)
 			}
 		})

@@ -122,21 +122,27 @@ func (a *authenticator) checkHost(c fiber.Ctx) error {
 // fasthttp has read the whole body before this runs. So a user cannot authenticate, hold back the body, and complete
 // the request after the account has been removed.
 func (a *authenticator) requireUser(c fiber.Ctx) error {
-	u := a.authenticate(credentialsOf(c))
-
 	isRead := c.Method() == fiber.MethodGet || c.Method() == fiber.MethodHead
+
+	// The page's scripts, style sheet and icon are not secret, and the login page needs some of them. An outdated cookie
+	// must not delay the next login, so it is not checked here.
+	isPublic := c.Path() == "/login" || (isRead && strings.HasPrefix(c.Path(), pagePath))
+	if isPublic && a.accounts().NeedsLogin() {
+		return c.Next()
+	}
+
+	u := a.authenticate(credentialsOf(c))
+	if !connOf(c).setUser(u) {
+		return fiber.ErrServiceUnavailable
+	}
+
 	if u.Method == authOpen && c.Path() == "/route" && !isFromOtherSite(c) {
 		isRead = true // POST /route is only a dry run, so a read-only port allows it
 	}
 
-	// The page's scripts, style sheet and icon are not secret, and the login page needs some of them.
-	isPublic := c.Path() == "/login" || (isRead && strings.HasPrefix(c.Path(), pagePath))
-
 	switch {
 	case u.Method == authOpen && !isRead:
 		return fiber.NewError(fiber.StatusForbidden, "read-only without admin.token")
-	case isPublic:
-		return c.Next()
 	case u.Method == authUnknown && isRead && strings.Contains(c.Get(fiber.HeaderAccept), "text/html"):
 		return redirect(c, "login")
 	case u.Method == authUnknown:
@@ -204,8 +210,17 @@ func (a *authenticator) authenticate(sent credentials) user {
 	}
 
 	cookie := string(sent.header.Cookie(sessionCookie))
+	if cookie == "" {
+		return user{}
+	}
 
-	return accounts.withSession(cookie, a.now()).user(authCookie)
+	// Anybody can put a token into a cookie, so it is throttled like any other.
+	token, expiry := accounts.openSession(cookie)
+	account := a.checkToken(sent.conn, token)
+	if !a.now().Before(expiry) {
+		return user{}
+	}
+	return account.user(authCookie)
 }
 
 // isSameOrigin reports whether the request comes from a page of this port. It returns false without an Origin header.
@@ -244,6 +259,7 @@ func (a *authenticator) login(c fiber.Ctx) error {
 		return c.Status(fiber.StatusUnauthorized).Send(loginFailedPage())
 	}
 
+	connOf(c).setUser(account.user(authToken)) // the first session of an account takes longer than minConnAge
 	setCookie(c, account.newSession(token, a.now()), int(sessionTTL/time.Second))
 
 	return redirect(c, "./")

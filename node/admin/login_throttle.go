@@ -8,12 +8,20 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 )
 
-// failureDelay is the time between a failed attempt and the next token check for the same address.
-const failureDelay = 50 * time.Millisecond
+const (
+	// failureDelay is the time between a failed attempt and the next token check for the same address.
+	failureDelay = 50 * time.Millisecond
+	// strongTokenLength is the length of 128 random bits in hex, which no rate of attempts can find. The tokens that we
+	// generate or suggest are at least this long.
+	strongTokenLength = 32
+)
 
 // loginThrottle slows down brute-force attacks on the admin token. After a wrong token, the next token from the same
-// address waits for failureDelay before it is checked. There is no lockout, because an operator can share an address
-// with the attacker, and must still be able to log in.
+// address waits for failureDelay before it is checked.
+//
+// An operator can share an address with the attacker, who can keep its queue full. So a valid token of at least
+// strongTokenLength skips the queue. A shorter one must not: the quick response would reveal it to an attacker who tries
+// tokens without waiting for the slow ones.
 type loginThrottle struct {
 	seed  maphash.Seed
 	locks [256]chan struct{} // mutexes, striped by address; sending locks one, and receiving unlocks it
@@ -34,13 +42,22 @@ func (t *loginThrottle) lockFor(client netip.Addr) chan struct{} {
 
 // checkToken returns the account that a token belongs to, or nil. It blocks while the client's address is throttled.
 func (a *authenticator) checkToken(from *conn, given string) *tokenAccount {
-	lock := a.throttle.lockFor(clientAddr(from.peer.Addr()))
+	account := a.accounts().withToken(given)
+	if account != nil && len(given) >= strongTokenLength {
+		return account
+	}
+	if account == nil {
+		a.log.Warn().Stringer("peer", from.peer).Msg("wrong admin token") // now, because the client may not wait
+	}
+
+	lock := a.throttle.lockFor(from.client)
 	select {
 	case lock <- struct{}{}:
 	case <-from.ctx.Done(): // the client has disconnected
 		return nil
 	}
 
+	// Look again, because a reload may have removed the account during the wait.
 	if account := a.accounts().withToken(given); account != nil {
 		<-lock
 		return account
@@ -48,7 +65,6 @@ func (a *authenticator) checkToken(from *conn, given string) *tokenAccount {
 
 	// Keep the lock for the whole delay, even if the client does not wait for the response.
 	time.AfterFunc(failureDelay, func() { <-lock })
-	a.log.Warn().Stringer("peer", from.peer).Msg("wrong admin token")
 	return nil
 }
 

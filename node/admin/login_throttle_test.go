@@ -56,6 +56,40 @@ func TestFailedLoginsAreThrottled(t *testing.T) {
 	})
 }
 
+// The key of a session cookie is derived from its token, so anybody can try tokens as cookies.
+func TestTokensInCookiesAreThrottledAndLogged(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		port := start(t, adminToken)
+		right := port.logIn(adminToken)
+		wrong := start(t, otherToken).logIn(otherToken)
+
+		// A session that has expired is no attempt.
+		port.clock.Advance(sessionTTL)
+		port.send("GET /cluster", "", right)
+		if line := port.logs.Line("wrong admin token"); line != "" {
+			t.Errorf("an expired session is logged: %s", line)
+		}
+		port.clock.Advance(-sessionTTL)
+
+		// The right cookie waits too. Otherwise, an attacker would not need to wait for the wrong ones.
+		const attempts = 20
+		began := time.Now()
+		for range attempts {
+			go port.send("GET /cluster", "", wrong)
+		}
+		synctest.Wait()
+		status := port.send("GET /cluster", "", right).Code
+
+		if took := time.Since(began); status != http.StatusOK || took < attempts*failureDelay {
+			t.Errorf("got status %d after %v, want 200 after %v", status, took, attempts*failureDelay)
+		}
+		if port.logs.Line("wrong admin token") == "" {
+			t.Error("the attempts are not logged")
+		}
+	})
+}
+
 // lockFor returns the lock behind which the logins from an address wait.
 func (p *testPort) lockFor(from string) chan struct{} {
 	return p.server.auth.throttle.lockFor(netip.MustParseAddr(from))

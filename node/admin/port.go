@@ -8,7 +8,9 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/gofiber/fiber/v3"
@@ -27,6 +29,10 @@ const (
 	// maxConnsPerClient keeps one address from using up the connections of the others.
 	maxConnsPerClient = maxConns / 2
 
+	// minConnAge is how long a new connection is safe from eviction, so that its first request can arrive. It also
+	// paces a flood of connections to about 5,000 a second.
+	minConnAge = 25 * time.Millisecond
+
 	// acceptPause is the time between two attempts to accept a connection after an error.
 	acceptPause = 500 * time.Millisecond
 	// shutdownGrace is how long requests in progress may continue when the port closes. A profile that takes a minute
@@ -37,11 +43,17 @@ const (
 // port accepts the connections of the admin port, and passes them to the fasthttp server of the Fiber app. It replaces
 // [fiber.App.Listener], which stops for good when the process runs out of file descriptors, and whose shutdown cannot
 // abort a request.
+//
+// Behind a proxy, operators share their address with strangers. So if there is no room for a new connection, the port
+// evicts the oldest one that is not authenticated.
 type port struct {
 	listener net.Listener
 	server   *fasthttp.Server
-	conns    *budget.Budget
 	log      zerolog.Logger
+
+	mu     sync.Mutex     // guards conns, and keeps budget in step with it
+	conns  []*conn        // the open connections, oldest first
+	budget *budget.Budget // counts them
 
 	closing      context.Context // canceled when close is called
 	startClosing context.CancelFunc
@@ -62,7 +74,7 @@ func newPort(server *fasthttp.Server, opts Options) *port {
 	p := &port{
 		listener: opts.Listener,
 		server:   server,
-		conns:    budget.New("admin_connections", limit, opts.Registerer),
+		budget:   budget.New("admin_connections", limit, opts.Registerer),
 		log:      opts.Log,
 	}
 	p.closing, p.startClosing = context.WithCancel(context.Background())
@@ -84,16 +96,67 @@ func (p *port) accept() {
 		}
 
 		c := newConn(socket)
-		client := clientAddr(c.peer.Addr())
-		if err := p.conns.Acquire(client, 1); err != nil {
+		if !p.admit(c) {
 			_ = c.Close()
 			continue
 		}
 
 		p.running.Go(func() {
-			defer p.conns.Release(client, 1)
+			defer p.remove(c)
 			p.serve(c)
 		})
+	}
+}
+
+// admit adds a new connection to the open ones, and evicts another one if that is necessary. It returns false if
+// authenticated connections leave no room.
+func (p *port) admit(c *conn) bool {
+	for {
+		oldest, err := p.add(c)
+		if err == nil {
+			return true
+		}
+		if oldest == nil {
+			return false
+		}
+
+		time.Sleep(minConnAge - time.Since(oldest.openedAt))
+		if oldest.evict() {
+			p.remove(oldest)
+		}
+	}
+}
+
+// add adds a connection if there is room. Otherwise, it returns the error of the budget, and the oldest connection
+// whose eviction would make room, or nil.
+func (p *port) add(c *conn) (oldest *conn, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	err = p.budget.Acquire(c.client, 1)
+	if err == nil {
+		c.openedAt = time.Now()
+		p.conns = append(p.conns, c)
+		return nil, nil
+	}
+
+	for _, other := range p.conns {
+		makesRoom := errors.Is(err, budget.ErrTotal) || other.client == c.client
+		if makesRoom && !other.isAuthenticated() {
+			return other, err
+		}
+	}
+	return nil, err
+}
+
+// remove frees the room of a connection. Calling it twice is harmless.
+func (p *port) remove(c *conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if i := slices.Index(p.conns, c); i >= 0 {
+		p.conns = slices.Delete(p.conns, i, i+1)
+		p.budget.Release(c.client, 1)
 	}
 }
 
@@ -136,7 +199,11 @@ func (p *port) close(ctx context.Context) error {
 type conn struct {
 	net.Conn
 
-	peer   netip.AddrPort
+	peer     netip.AddrPort
+	client   netip.Addr // see [clientAddr]
+	openedAt time.Time
+	state    atomic.Int32 // a [connState]
+
 	reader *bufio.Reader // keeps the bytes of the next request that watchDisconnect has read
 	lines  server.LineLimit
 
@@ -147,13 +214,46 @@ type conn struct {
 	cleanups []func()      // see afterResponse
 }
 
+// connState says whether a connection may be evicted.
+type connState = int32
+
+const (
+	anonymous     connState = iota // it has had no request, or its latest one had no user with a role
+	authenticated                  // it is never evicted
+	evicted                        // final
+)
+
 func newConn(socket net.Conn) *conn {
 	c := &conn{Conn: socket, reader: bufio.NewReader(socket), busy: make(chan struct{}, 1)}
 	c.lines.BufferSize = maxHeaderBytes
 	c.peer, _ = netip.ParseAddrPort(socket.RemoteAddr().String()) // package net has formatted the address
+	c.client = clientAddr(c.peer.Addr())
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 
 	return c
+}
+
+func (c *conn) isAuthenticated() bool { return c.state.Load() == authenticated }
+
+// setUser records who has sent the current request. It returns false if the connection has been evicted. The request
+// must not run then: it could rotate an API key, and nobody would receive the new secret.
+func (c *conn) setUser(u user) bool {
+	if u.Role == "" {
+		c.state.CompareAndSwap(authenticated, anonymous)
+	} else {
+		c.state.CompareAndSwap(anonymous, authenticated)
+	}
+	return c.state.Load() != evicted
+}
+
+// evict closes the connection unless it is authenticated, and reports whether it did.
+func (c *conn) evict() bool {
+	if !c.state.CompareAndSwap(anonymous, evicted) {
+		return false
+	}
+
+	_ = c.Close()
+	return true
 }
 
 func connOf(c fiber.Ctx) *conn { return c.RequestCtx().Conn().(*conn) }

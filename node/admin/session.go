@@ -66,8 +66,9 @@ func (a *tokenAccount) cookiePrefix() string {
 	return base64.RawURLEncoding.EncodeToString([]byte(a.name)) + "."
 }
 
-// withSession returns the account that a session cookie belongs to, or nil if the cookie is invalid or has expired.
-func (a *accounts) withSession(cookie string, now time.Time) *tokenAccount {
+// openSession returns the token in a session cookie, and when the session expires. The token is empty if the cookie is
+// invalid.
+func (a *accounts) openSession(cookie string) (token string, expiry time.Time) {
 	for _, account := range a.byHash {
 		text, hasName := strings.CutPrefix(cookie, account.cookiePrefix())
 		if !hasName {
@@ -76,7 +77,7 @@ func (a *accounts) withSession(cookie string, now time.Time) *tokenAccount {
 
 		encrypted, err := base64.RawURLEncoding.DecodeString(text)
 		if err != nil {
-			return nil
+			break
 		}
 		content, err := account.sessions().Open(nil, nil, encrypted, nil)
 		if err != nil || len(content) < expiryBytes {
@@ -85,10 +86,10 @@ func (a *accounts) withSession(cookie string, now time.Time) *tokenAccount {
 
 		expiry := time.Unix(int64(binary.BigEndian.Uint64(content)), 0)
 		token := string(content[expiryBytes:])
-		if now.Before(expiry) && a.withToken(token) == account {
-			return account
+		if a.withToken(token) == account {
+			return token, expiry
 		}
 	}
 
-	return nil
+	return "", time.Time{}
 }
