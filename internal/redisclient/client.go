@@ -13,6 +13,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -75,6 +76,9 @@ type Client struct {
 	generation *atomic.Int64
 	// connectAgain returns another client for the same Redis, with connections of its own.
 	connectAgain func() redis.UniversalClient
+
+	// unreadable maps each key whose last read has failed to its [scanPage], see [Client.readOrRepair].
+	unreadable sync.Map
 }
 
 // DialFunc opens a connection.

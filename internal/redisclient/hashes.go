@@ -103,7 +103,13 @@ func (h Hashes) Write(ctx context.Context, hash string, fields []Field) error {
 // Digest returns a checksum of a hash, by which a node can tell whether its own copy differs without reading all
 // fields. It is the sum of the random numbers in the versions of all fields, or 0 if there is no such hash.
 func (h Hashes) Digest(ctx context.Context, hash string) (uint32, error) {
-	text, err := h.Client.HGet(ctx, h.key(hash), "").Result()
+	key := h.key(hash)
+
+	var text string
+	err := h.Client.readOrRepair(ctx, key, scanPage{}, func() (err error) {
+		text, err = h.Client.HGet(ctx, key, "").Result()
+		return err
+	})
 	if errors.Is(err, redis.Nil) || redis.HasErrorPrefix(err, "WRONGTYPE") {
 		return 0, nil
 	}
@@ -124,12 +130,18 @@ func (h Hashes) Scan(ctx context.Context, hash string, each func(Field)) error {
 		maxTimeouts = 3
 	)
 
+	key := h.key(hash)
 	var cursor uint64
 	pageFields := firstPageFields
 	timeouts := 0
 
 	for {
-		pairs, next, err := h.Client.HScan(ctx, h.key(hash), cursor, "", int64(pageFields)).Result()
+		var pairs []string
+		var next uint64
+		err := h.Client.readOrRepair(ctx, key, scanPage{cursor: cursor, fields: pageFields}, func() (err error) {
+			pairs, next, err = h.Client.HScan(ctx, key, cursor, "", int64(pageFields)).Result()
+			return err
+		})
 		switch {
 		case redis.HasErrorPrefix(err, "WRONGTYPE"):
 			return nil // treat the key as an empty hash; the next Write replaces it

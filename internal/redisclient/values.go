@@ -18,7 +18,13 @@ const valueTime = 400 * 24 * time.Hour
 // Get returns a value, or nil if there is none. It also returns nil if the key has the wrong Redis type or is too
 // large. [Values.Put] cannot have written such data, and the caller should overwrite it.
 func (v Values) Get(ctx context.Context, name string) ([]byte, error) {
-	value, err := v.Client.Get(ctx, v.valueKey(name)).Bytes()
+	key := v.valueKey(name)
+
+	var value []byte
+	err := v.Client.readOrRepair(ctx, key, scanPage{}, func() (err error) {
+		value, err = v.Client.Get(ctx, key).Bytes()
+		return err
+	})
 
 	isForeign := redis.HasErrorPrefix(err, "WRONGTYPE") || errors.Is(err, errReplyTooLarge)
 	if errors.Is(err, redis.Nil) || isForeign {

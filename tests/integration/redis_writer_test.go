@@ -106,6 +106,50 @@ func valueOf(t *testing.T, server *harness.Redis, key string) string {
 	)
 }
 
+// Redis needs longer than the default timeout to copy 100 MiB, so a node never even learns that the reply is too large.
+// It must still load the revocations, or it refuses all JWTs. The cases are not parallel, to save memory.
+func TestHugeForeignValueIsDeleted(t *testing.T) {
+	t.Parallel()
+	harness.RequireRealRedis(t, "the time that a huge reply takes")
+	huge := strings.Repeat("x", 100<<20)
+
+	// Each writer is given the key of a hash that nodes have stored.
+	writers := map[string]func(c *redis.Client, hash string) redis.Cmder{
+		"as the list of owners": func(c *redis.Client, _ string) redis.Cmder {
+			return c.Set(t.Context(), "gateway:value:owner", strings.Repeat(huge, 4), 0) // a string is quicker to copy
+		},
+		"as the digest of a hash": func(c *redis.Client, hash string) redis.Cmder {
+			return c.HSet(t.Context(), hash, "", huge)
+		},
+		"as a field of a hash": func(c *redis.Client, hash string) redis.Cmder {
+			return c.HSet(t.Context(), hash, "foreign", huge)
+		},
+		"as the name of a field": func(c *redis.Client, hash string) redis.Cmder {
+			return c.HSet(t.Context(), hash, huge, "foreign")
+		},
+	}
+	for name, write := range writers {
+		t.Run(name, func(t *testing.T) {
+			server := harness.StartRedis(t)
+			config := nodeConfig(server.Addr, `routes: [{path: /private, auth_required: true, respond: {}}]`)
+			first := startNodeWithRedis(t, config)
+			revokeStolenToken(t, first)
+			first.Stop()
+
+			hash := server.Client.Keys(t.Context(), "gateway:map:revo*").Val()[0]
+			if err := write(server.Client, hash).Err(); err != nil {
+				t.Fatal(err)
+			}
+
+			config.RedisTimeout = 50
+			node := startNode(t, config)
+
+			waitForStolenTokenStatus(t, 401, node)
+			node.Get("/private", "Authorization", "Bearer "+harness.Token(t, "ann")).CheckStatus(t, "a valid JWT", 200)
+		})
+	}
+}
+
 // Somebody has overwritten the count of a monthly quota in Redis. Garbage counts as no usage. A valid count can use the
 // quota up many times over, but an operator can refund it.
 func TestManipulatedQuotaCanBeRefunded(t *testing.T) {
