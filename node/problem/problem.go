@@ -89,8 +89,8 @@ var (
 	HTTPVersion          = define(505, "http-version", "HTTP version not supported.")
 )
 
-// AmbiguousSuffix is [AmbiguousPath] for a path such as /app.js beside a protected /app. Honest requests meet it too, so
-// its title says what to do.
+// AmbiguousSuffix is [AmbiguousPath] for a path such as /app.js beside a protected /app. Honest requests meet it too,
+// so its title says what to do.
 //
 //nolint:gochecknoglobals // a constant
 var AmbiguousSuffix = &Problem{

@@ -44,8 +44,8 @@ const (
 	ByMethod
 	// ByPathInfo means that the path continues after a file name (PATH_INFO, RFC 3875 section 4.1.5).
 	ByPathInfo
-	// BySuffix means that the path ends in a suffix such as ".json". Rails and Django REST framework take any suffix for
-	// the format of the same resource.
+	// BySuffix means that the path ends in a suffix such as ".json". Rails and Django REST framework take any suffix
+	// for the format of the same resource.
 	BySuffix
 )
 
@@ -106,9 +106,9 @@ func (e entry) nearMiss(method, path string) (NearMiss, bool) {
 // fileExtension matches the extension in /index.php and /*.cgi, but not the ".0" in /v1.0.
 var fileExtension = regexp.MustCompile(`\.[A-Za-z][^/]*$`)
 
-// fileName matches a pattern whose last segment spells out a name and the dot after it, as /app.js and /app.* do, but
-// not /*.js. Its route is meant for that file, and not for the resource /app.
-var fileName = regexp.MustCompile(`/([^/*:][^/*]*)?\.[^/]*/?$`)
+// fileName matches a pattern whose last segment spells out a name and its suffix, as /app.js and /app.*.js do. Its route
+// is meant for that file, and not for the resource /app. /*.js and /app.* also match the formats of that resource.
+var fileName = regexp.MustCompile(`/([^/*:][^/*]*)?\.[^/]*[^/*]/?$`)
 
 // NewLenient builds a LenientRouter from valid routes.
 func NewLenient(routes []Match) *LenientRouter {
@@ -173,12 +173,13 @@ func (l *LenientRouter) add(hosts []string, pattern string, e entry) {
 // slash, as /faq and /FAQ/ do.
 func (l *LenientRouter) HasTwin(route int) bool { return l.twins[route] }
 
-// These limits bound the CPU time that [LenientRouter.Check] spends on one request. It looks up as many as nine
-// interpretations of a path, and does so before any rate limit applies. Such requests are cheap to send, because HPACK
-// lets a client repeat a long path with a single byte. If a path exceeds a limit, Check returns [ErrAmbiguous].
+// These limits bound the CPU time that [LenientRouter.Check] spends on one request. It looks up as many as twelve
+// readings of a path, each also with two [stems], and does so before any rate limit applies. Such requests are cheap to
+// send, because HPACK lets a client repeat a long path with a single byte. If a path exceeds a limit, Check returns
+// [ErrAmbiguous].
 const (
 	maxSegments  = 128
-	maxBytesRead = 16 << 10 // summed over all readings; twice the longest path that nginx accepts
+	maxBytesRead = 16 << 10 // summed over all [readings]; twice the longest path that nginx accepts
 )
 
 // ErrAmbiguous means that the gateway cannot tell which resource the upstream would serve for a path. See
@@ -211,18 +212,21 @@ func (l *LenientRouter) Check(method, host, path string, check func(NearMiss) er
 			return ErrAmbiguous
 		}
 
+		// Patterns are written with escapes, so a decoded path must be escaped again to match them.
+		asInPatterns := func(reading string) string {
+			if round == 0 {
+				return reading
+			}
+			return escapePath(reading)
+		}
+
 		for _, reading := range readings(decoded) {
 			bytesRead += len(path)
 			if bytesRead > maxBytesRead {
 				return ErrAmbiguous
 			}
 
-			// Patterns are written with escapes, so a decoded path must be escaped again to match them.
-			if round > 0 {
-				reading = escapePath(reading)
-			}
-
-			hasRoute, err := l.checkReading(method, host, reading, check)
+			hasRoute, err := l.checkReading(method, host, asInPatterns(reading), check)
 			if err != nil {
 				return err
 			}
@@ -231,10 +235,23 @@ func (l *LenientRouter) Check(method, host, path string, check func(NearMiss) er
 				return ErrAmbiguous
 			}
 		}
-	}
 
-	// Rails does not remove ";", so /;/admin.json is one of its paths /:locale/admin.
-	return l.CheckAsWritten(method, host, path, check)
+		// Rails and Django keep ";", "\" and dot segments, so /;//admin is one of their paths /:locale/admin.
+		if strings.ContainsAny(decoded, `;\`) || strings.Contains(decoded, "/.") {
+			if err := l.CheckAsWritten(method, host, asInPatterns(mergeSlashes(decoded)), check); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// mergeSlashes replaces each run of slashes with one.
+func mergeSlashes(path string) string {
+	for strings.Contains(path, "//") {
+		path = strings.ReplaceAll(path, "//", "/")
+	}
+	return path
 }
 
 // CheckAsWritten is like [LenientRouter.Check], but for a server that neither decodes nor cleans the path.
@@ -254,7 +271,7 @@ func (l *LenientRouter) checkReading(
 	}
 
 	checkStem := func(miss NearMiss) error {
-		// The suffix makes no difference to this pattern. So it hides the less specific ones with and without it.
+		// A public /acme/* wins over the guard /:tenant/admin for /acme/admin, and so it does for /acme/admin.json.
 		if miss.matches(reading) {
 			return nil
 		}

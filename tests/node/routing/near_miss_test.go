@@ -172,6 +172,9 @@ routes:
 		"GET /orders/7.json":       400,
 		"GET /en/staff.json":       400,
 		"GET /;/staff.json":        400,
+		"GET /;//staff":            400,
+		"GET /;%2Fstaff":           400,
+		"GET /a%5Cb%2Fstaff":       400,
 		"GET /users/7.json":        401,
 		"GET /users-guide.pdf":     200,
 		"GET /users.example/about": 200,
@@ -214,10 +217,10 @@ routes:
   - {path: /reports, auth_required: true}
 `, statuses{"GET /reports.json": 400, "GET /other.json": 401})
 
-	// A pattern must name the file. /*.json is more specific than /a.*, but is not written for /a.json.
+	// A pattern must name the file. /*.json is not written for /a.json.
 	f("a route for a suffix", `
 routes:
-  - {path: [/*, /app.js, /logo.*, /*.json, /files/*.png]}
+  - {path: [/*, /app.js, /logo.*.svg, /*.json, /files/*.png]}
   - {path: /app.css, methods: [GET]}
   - {path: [/a/*, /app/*, /logo/*, /files/*], auth_required: true}
 `, statuses{
@@ -229,6 +232,13 @@ routes:
 		"GET /app.html":    400,
 		"GET /a.json":      400,
 	})
+
+	f("a limit for all suffixes beside a guard", `
+routes:
+  - {path: /*}
+  - {path: [/reports/*, /reports.*], rate_limit: {rps: 9}}
+  - {path: /reports, methods: [POST], auth_required: true}
+`, statuses{"GET /reports.json": 200, "POST /reports.json": 400})
 
 	// Django REST framework serves /users/ for /users.json. /acme/admin is public with and without a suffix.
 	f("a suffix beside public routes", `
