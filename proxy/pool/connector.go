@@ -105,7 +105,7 @@ func (p *Pool) dial(b *Backend, c *connector, timeout time.Duration) (conn, sock
 		p.checkFamily()
 		return nil, nil, fmt.Errorf("cannot connect to %s: %w", b.Addr, err)
 	}
-	b.wasConnected.Store(true)
+	b.connectedAt.Store(new(b.now()))
 
 	if c.tls == nil {
 		return rawsock.Wrap(socket), socket, nil

@@ -305,19 +305,21 @@ routes:
 func TestHealthCheckWithoutASocketIsNoFailure(t *testing.T) {
 	tests := []struct {
 		dialErr       syscall.Errno
+		duration      time.Duration
 		wantUnhealthy bool
 	}{
-		{dialErr: syscall.EMFILE, wantUnhealthy: false},
-		{dialErr: syscall.EADDRNOTAVAIL, wantUnhealthy: false},
-		{dialErr: syscall.ECONNREFUSED, wantUnhealthy: true},
+		{dialErr: syscall.EMFILE, duration: 5 * time.Minute, wantUnhealthy: false},
+		{dialErr: syscall.EADDRNOTAVAIL, duration: time.Minute, wantUnhealthy: false},
+		{dialErr: syscall.EADDRNOTAVAIL, duration: 5 * time.Minute, wantUnhealthy: true}, // the address is unreachable
+		{dialErr: syscall.ECONNREFUSED, duration: time.Minute, wantUnhealthy: true},
 	}
 	for _, test := range tests {
-		t.Run(test.dialErr.Error(), func(t *testing.T) {
+		t.Run(fmt.Sprint(test.dialErr, " for ", test.duration), func(t *testing.T) {
 			inBubble(t, respondOK, func(b *bubble) {
 				g := b.start(`routes: [{path: "/*", upstream: "${UPSTREAM}", health_check: {path: /health}}]`)
 
 				b.dialErr.Store(&test.dialErr)
-				time.Sleep(time.Minute)
+				time.Sleep(test.duration)
 
 				if got := g.log.Line(`"healthy":false`) != ""; got != test.wantUnhealthy {
 					b.Errorf("the backend is unhealthy: %t, want %t", got, test.wantUnhealthy)
