@@ -186,19 +186,10 @@ func (c *cache) put(k key, answer Answer, now time.Time) {
 	c.store.replace(c.service, k, &entry{answer: answer, storedAt: now})
 }
 
-// delete removes the cached answer, because the service has given another one.
+// delete removes the cached answer, because the service has given another one. So the service is not down.
 func (c *cache) delete(k key) {
 	c.isServiceDown.Store(false)
 	c.store.replace(c.service, k, nil)
-}
-
-// hasFailed reports whether the service failed when it was last asked to revalidate an answer, and is still down.
-func (c *cache) hasFailed(k key) bool {
-	c.store.mu.Lock()
-	defer c.store.mu.Unlock()
-
-	cached := c.store.entries.Use(k[:])
-	return cached != nil && cached.failed && c.isServiceDown.Load()
 }
 
 // giveUp ends a revalidation that has produced no answer, so that another request can try. failed is true if the

@@ -8,7 +8,7 @@
 // unless it has a usable cached answer.
 //
 // A stale answer lets a user pass who may have logged out, so it is only for an outage of the service. The gateway's
-// own limits are none, because that user can reach them.
+// own limits are not an outage, because that user can reach them.
 //
 // Most of its tests are in tests/node/access.
 package forwardauth
@@ -126,8 +126,8 @@ const (
 )
 
 // Ask calls the service, unless the answer is cached. If there is no usable answer, not even a stale one, the error
-// wraps [ErrUnavailable]. Any other error comes from [Question.OnStart], wraps [proxy.ErrClientLimit], or means that ctx
-// was canceled or has expired.
+// wraps [ErrUnavailable]. Any other error comes from [Question.OnStart], wraps [proxy.ErrClientLimit], or means that
+// ctx was canceled or has expired.
 func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 	request := fasthttp.AcquireRequest()
 	defer header.ReleaseRequest(request)
@@ -161,7 +161,7 @@ func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 
 	// Fall back to the stale answer, if stale_if_error_s allows it. A service that hangs fills the shared limits too.
 	// So if one of them has held the call back, earlier calls say whether the service is down.
-	hasServiceFailed := result == outage || (result == heldBack && s.answers.hasFailed(key))
+	hasServiceFailed := result == outage || (result == heldBack && s.answers.isServiceDown.Load())
 	isStillValid := s.answers.giveUp(key, s.now(), hasServiceFailed)
 	if use == revalidateAnswer && hasServiceFailed && isStillValid {
 		return cached, nil

@@ -121,6 +121,15 @@ routes: [{path: "/*", respond: {}}]
 			},
 			wantStatus: 200,
 		},
+		{
+			// Her own call gets no connection, but the latest call that has ended has timed out.
+			name: "the service hangs, and many users keep all connections busy",
+			prepare: func(l *logout) {
+				l.get("/?delay=500ms")
+				l.occupy(2, 5, "500ms")
+			},
+			wantStatus: 200,
+		},
 
 		{
 			name:       "she uses all her connections",
