@@ -40,6 +40,12 @@ func (k KeyAuth) Validate() error {
 	return errors.Join(problems...)
 }
 
+// IsBasic reports whether the value of an Authorization header has the scheme Basic, even if the rest is malformed.
+func IsBasic(authorization []byte) bool {
+	_, isBasic := cutScheme(authorization, "basic")
+	return isBasic
+}
+
 // CutBasic returns the user and the password in the value of an Authorization header. It returns nil, nil unless the
 // value holds well-formed Basic credentials.
 func CutBasic(authorization []byte) (user, password []byte) {

@@ -154,9 +154,33 @@ func WithoutCookie(line []byte, name string) []byte {
 	return bytes.TrimSpace(bytes.Join(kept, []byte(";")))
 }
 
-// DeleteCookie removes the cookies with the given name from a request.
-func DeleteCookie(h *fasthttp.RequestHeader, name string) {
-	others := WithoutCookie(Cookies(h), name)
+// HidesCookie reports whether a pair such as `a=b, session=c` has a cookie with this name for servers that also split
+// at commas and spaces, as Python's http.cookies does.
+func HidesCookie(pair []byte, name string) bool {
+	rest := bytes.TrimSpace(pair)
+	for {
+		separator := bytes.IndexAny(rest, ", \t")
+		if separator < 0 {
+			return false
+		}
+		rest = rest[separator+1:]
+
+		afterName, hasName := bytes.CutPrefix(rest, []byte(name))
+		if hasName && bytes.HasPrefix(bytes.TrimLeft(afterName, " \t"), []byte("=")) {
+			return true
+		}
+	}
+}
+
+// DeleteCookies removes the cookies from a request for whose pair, such as ` a=b`, shouldDelete returns true.
+func DeleteCookies(h *fasthttp.RequestHeader, shouldDelete func(pair []byte) bool) {
+	pairs := bytes.Split(Cookies(h), []byte(";"))
+	kept := slices.DeleteFunc(pairs, shouldDelete)
+	if len(kept) == len(pairs) {
+		return
+	}
+
+	others := bytes.TrimSpace(bytes.Join(kept, []byte(";")))
 	Del(h, fasthttp.HeaderCookie)
 	if len(others) > 0 {
 		Add(h, []byte(fasthttp.HeaderCookie), others)

@@ -29,6 +29,7 @@ type credential struct {
 // one has its own user.
 func allCredentials(t *testing.T) []credential {
 	cookieToken := harness.Token(t, "cora")
+	forgedBasic := nodetest.BasicAuth("bas", "x")
 
 	return []credential{
 		{name: "JWT", user: "jane", header: "Authorization", value: "Bearer " + harness.Token(t, "jane")},
@@ -39,7 +40,7 @@ func allCredentials(t *testing.T) []credential {
 		{name: "forged header key", header: "X-API-Key", value: "forged-header-key"},
 		{name: "query key", user: "key:quinn", header: "?", value: "?k=key-of-quinn", secret: "key-of-quinn"},
 		{name: "Basic key", user: "key:bas", header: "Authorization", value: nodetest.BasicAuth("bas", "key-of-bas")},
-		{name: "forged Basic key", header: "Authorization", value: nodetest.BasicAuth("bas", "x"), mayBeForUpstream: true},
+		{name: "forged Basic key", header: "Authorization", value: forgedBasic, mayBeForUpstream: true},
 		{name: "certificate", user: "cert:carl"},
 		{name: "cookie", user: "cora", header: "Cookie", value: "session=" + cookieToken, secret: cookieToken},
 		{name: "forged cookie", header: "Cookie", value: "session=forged.cookie.token", secret: "forged.cookie.token"},
@@ -149,6 +150,32 @@ func checkPair(t *testing.T, resp harness.Response, first, second credential, fo
 			t.Errorf("the upstream got the unverified %s: %s", c.name, request)
 		case !hasArrived && mustStay:
 			t.Errorf("the upstream did not get the %s: %s", c.name, request)
+		}
+	}
+}
+
+// The gateway does not read these credentials, but Django REST framework and Python's http.cookies do.
+func TestMalformedCredentialsAreNotForwarded(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `
+api_key_auth: {basic: true, forward: true}
+jwt_cookie: session
+api_keys: [{name: hans, hash: "`+nodetest.KeyHash("key-of-hans")+`"}]
+routes: [{path: /optional, upstream: "${UPSTREAM}", auth_optional: true}]`)
+
+	for _, test := range []struct{ header, value, want string }{
+		{"Authorization", "Basic cm9vdDpmb3JnZWQ==", ""},
+		{"Authorization", "Basic cm9v*dDpmb3JnZWQ=", ""},
+		{"Cookie", "a=b session=forged; c=d", "c=d"},
+		{"Cookie", "a=b,session =forged", ""},
+		{"Cookie", "a=my session, sessions=2", "a=my session, sessions=2"},
+	} {
+		for _, key := range []string{"", "key-of-hans"} {
+			received := nodetest.Received(t, node.Get("/optional", test.header, test.value, "X-API-Key", key))
+
+			if got := http.Header(received.Headers).Get(test.header); got != test.want {
+				t.Errorf("%q beside the key %q: the upstream got %q, want %q", test.value, key, got, test.want)
+			}
 		}
 	}
 }
