@@ -112,6 +112,7 @@ func (a *authenticator) checkHost(c fiber.Ctx) error {
 		return c.Next()
 	}
 
+	connOf(c).setUser(user{})
 	return fiber.NewError(fiber.StatusMisdirectedRequest,
 		"the Host must be an IP address, localhost, admin.host or one of admin.allowed_hosts")
 }
@@ -124,10 +125,11 @@ func (a *authenticator) checkHost(c fiber.Ctx) error {
 func (a *authenticator) requireUser(c fiber.Ctx) error {
 	isRead := c.Method() == fiber.MethodGet || c.Method() == fiber.MethodHead
 
-	// The page's scripts, style sheet and icon are not secret, and the login page needs some of them. An outdated cookie
-	// must not delay the next login, so it is not checked here.
+	// The page's scripts, style sheet and icon are not secret, and the login page needs some of them. An outdated
+	// cookie must not delay the next login, so it is not checked here.
 	isPublic := c.Path() == "/login" || (isRead && strings.HasPrefix(c.Path(), pagePath))
 	if isPublic && a.accounts().NeedsLogin() {
+		connOf(c).setUser(user{})
 		return c.Next()
 	}
 
@@ -259,7 +261,7 @@ func (a *authenticator) login(c fiber.Ctx) error {
 		return c.Status(fiber.StatusUnauthorized).Send(loginFailedPage())
 	}
 
-	connOf(c).setUser(account.user(authToken)) // the first session of an account takes longer than minConnAge
+	connOf(c).setUser(account.user(authToken)) // the first session of an account takes a while
 	setCookie(c, account.newSession(token, a.now()), int(sessionTTL/time.Second))
 
 	return redirect(c, "./")

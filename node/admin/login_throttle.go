@@ -6,22 +6,18 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
-const (
-	// failureDelay is the time between a failed attempt and the next token check for the same address.
-	failureDelay = 50 * time.Millisecond
-	// strongTokenLength is the length of 128 random bits in hex, which no rate of attempts can find. The tokens that we
-	// generate or suggest are at least this long.
-	strongTokenLength = 32
-)
+// failureDelay is the time between a failed attempt and the next token check for the same address.
+const failureDelay = 50 * time.Millisecond
 
 // loginThrottle slows down brute-force attacks on the admin token. After a wrong token, the next token from the same
 // address waits for failureDelay before it is checked.
 //
 // An operator can share an address with the attacker, who can keep its queue full. So a valid token of at least
-// strongTokenLength skips the queue. A shorter one must not: the quick response would reveal it to an attacker who tries
-// tokens without waiting for the slow ones.
+// [config.StrongTokenLength] skips the queue. A shorter one does so only on a connection that is authenticated.
+// Otherwise, the quick response would reveal it to an attacker who tries tokens without waiting for the slow ones.
 type loginThrottle struct {
 	seed  maphash.Seed
 	locks [256]chan struct{} // mutexes, striped by address; sending locks one, and receiving unlocks it
@@ -43,10 +39,11 @@ func (t *loginThrottle) lockFor(client netip.Addr) chan struct{} {
 // checkToken returns the account that a token belongs to, or nil. It blocks while the client's address is throttled.
 func (a *authenticator) checkToken(from *conn, given string) *tokenAccount {
 	account := a.accounts().withToken(given)
-	if account != nil && len(given) >= strongTokenLength {
+	if account != nil && (len(given) >= config.StrongTokenLength || from.isAuthenticated()) {
 		return account
 	}
 	if account == nil {
+		from.setUser(user{})
 		a.log.Warn().Stringer("peer", from.peer).Msg("wrong admin token") // now, because the client may not wait
 	}
 

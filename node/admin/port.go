@@ -29,9 +29,9 @@ const (
 	// maxConnsPerClient keeps one address from using up the connections of the others.
 	maxConnsPerClient = maxConns / 2
 
-	// minConnAge is how long a new connection is safe from eviction, so that its first request can arrive. It also
-	// paces a flood of connections to about 5,000 a second.
-	minConnAge = 25 * time.Millisecond
+	// minConnAge is how long a new connection is safe from eviction, so that its first request can arrive. Through an
+	// SSH tunnel, that takes a round trip. During a flood, the port admits 640 connections a second from one address.
+	minConnAge = 200 * time.Millisecond
 
 	// acceptPause is the time between two attempts to accept a connection after an error.
 	acceptPause = 500 * time.Millisecond
@@ -218,7 +218,7 @@ type conn struct {
 type connState = int32
 
 const (
-	anonymous     connState = iota // it has had no request, or its latest one had no user with a role
+	anonymous     connState = iota // it has had no request, or its latest one had no login with a role
 	authenticated                  // it is never evicted
 	evicted                        // final
 )
@@ -238,7 +238,7 @@ func (c *conn) isAuthenticated() bool { return c.state.Load() == authenticated }
 // setUser records who has sent the current request. It returns false if the connection has been evicted. The request
 // must not run then: it could rotate an API key, and nobody would receive the new secret.
 func (c *conn) setUser(u user) bool {
-	if u.Role == "" {
+	if u.Role == "" || u.Method == authOpen {
 		c.state.CompareAndSwap(authenticated, anonymous)
 	} else {
 		c.state.CompareAndSwap(anonymous, authenticated)

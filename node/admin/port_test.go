@@ -103,12 +103,12 @@ func TestStrangerCannotLockOperatorsOut(t *testing.T) {
 	}
 }
 
-// expectSlowRequest checks that a request is served, although it arrives 10 ms after its connection.
+// expectSlowRequest checks that a request is served, although it arrives 150 ms after its connection.
 func (p *testPort) expectSlowRequest(credential string) {
 	p.t.Helper()
 
 	conn := p.connect(someClient)
-	time.Sleep(10 * time.Millisecond)
+	time.Sleep(150 * time.Millisecond)
 	go func() { _, _ = io.WriteString(conn, format("GET /cluster", "", credential)) }()
 
 	if got := p.receive(conn, "GET /cluster").Code; got != http.StatusOK {
@@ -119,19 +119,64 @@ func (p *testPort) expectSlowRequest(credential string) {
 // A proxy keeps its connections, and can send a stranger's request over one that an operator has used.
 func TestConnectionIsEvictedAfterAStrangersRequest(t *testing.T) {
 	t.Parallel()
+	for name, request := range map[string]string{
+		"no token":     format("GET /whoami", ""),
+		"a login page": format("GET /login", ""),
+		"another host": "GET /whoami HTTP/1.1\r\nHost: other.example\r\n\r\n",
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				port := start(t, strongToken)
+
+				for range maxConnsPerClient {
+					conn := port.connect(someClient)
+					port.exchange(conn, format("GET /whoami", "", bearer(strongToken)))
+					port.exchange(conn, request)
+				}
+
+				port.expectSlowRequest(bearer(strongToken))
+			})
+		})
+	}
+}
+
+// exchange sends a request, and discards the response.
+func (p *testPort) exchange(conn net.Conn, request string) {
+	p.t.Helper()
+	go func() { _, _ = io.WriteString(conn, request) }()
+	_, _ = io.Copy(io.Discard, p.receiveHeader(conn, "GET /").Body)
+}
+
+// Without a token, everybody may read, so having done that must not protect a connection.
+func TestIdleConnectionsDoNotFillAPortWithoutAToken(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		port := start(t, strongToken)
-		send := func(conn net.Conn, headers ...string) {
-			go func() { _, _ = io.WriteString(conn, format("GET /whoami", "", headers...)) }()
-			_, _ = io.Copy(io.Discard, port.receiveHeader(conn, "GET /whoami").Body)
-		}
+		port := start(t, "")
 
 		for range maxConnsPerClient {
-			conn := port.connect(someClient)
-			send(conn, bearer(strongToken))
-			send(conn)
+			port.exchange(port.connect(someClient), format("GET /whoami", ""))
 		}
 
-		port.expectSlowRequest(bearer(strongToken))
+		port.expectSlowRequest("Accept: */*")
+	})
+}
+
+// A short token waits behind the wrong ones from its address, but only once for each connection.
+func TestWrongTokensDoNotDelayAnAuthenticatedConnection(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const shortToken = "sixteen-letters-"
+		port := start(t, shortToken)
+		conn := port.connect(someClient)
+		port.exchange(conn, format("GET /whoami", "", bearer(shortToken)))
+
+		defer port.occupy(someClient, format("GET /cluster", "", bearer(otherToken)), new(atomic.Int64))()
+		time.Sleep(time.Second)
+
+		began := time.Now()
+		port.exchange(conn, format("GET /whoami", "", bearer(shortToken)))
+		if took := time.Since(began); took > 0 {
+			t.Errorf("the request took %s, want no wait", took)
+		}
 	})
 }

@@ -101,6 +101,10 @@ type Account struct {
 	Role Role          `yaml:"role"`
 }
 
+// StrongTokenLength is the length of 128 random bits in hex, which no rate of attempts can find. Only an admin token of
+// at least this length can skip the queue of wrong tokens, with which a stranger could keep operators out.
+const StrongTokenLength = 32
+
 // NeedsLogin reports whether clients must authenticate. If they need not, the port is read-only.
 func (a *AdminAccess) NeedsLogin() bool { return a.Token != "" || len(a.Tokens) > 0 }
 

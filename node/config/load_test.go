@@ -47,6 +47,7 @@ func TestWeakSecretIsRejectedInProduction(t *testing.T) {
 	f("jwt: {secret: "+auth.DevSecret+"}", "development", valid)
 	f("admin: {token: "+devAdminToken+"}", "", valid)
 	f("admin: {token: "+devAdminToken+"}", production, "admin.token"+isPublic)
+	f("admin: {token: sixteen-letters-}", production, "admin.token: must have at least 32 characters")
 	f("cluster: {secret_key: "+devClusterKey+"}", production, "cluster.secret_key"+isPublic)
 
 	// Public keys.
