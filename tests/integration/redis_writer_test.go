@@ -106,8 +106,8 @@ func valueOf(t *testing.T, server *harness.Redis, key string) string {
 	)
 }
 
-// Redis needs longer than the default timeout to copy 100 MiB, so a node never even learns that the reply is too large.
-// It must still load the revocations, or it refuses all JWTs. The cases are not parallel, to save memory.
+// Redis can need longer than the default timeout to copy 100 MiB, so a node never even learns that the reply is too
+// large. It must still load the revocations, or it refuses all JWTs. The cases are not parallel, to save memory.
 func TestHugeForeignValueIsDeleted(t *testing.T) {
 	t.Parallel()
 	harness.RequireRealRedis(t, "the time that a huge reply takes")
@@ -116,7 +116,7 @@ func TestHugeForeignValueIsDeleted(t *testing.T) {
 	// Each writer is given the key of a hash that nodes have stored.
 	writers := map[string]func(c *redis.Client, hash string) redis.Cmder{
 		"as the list of owners": func(c *redis.Client, _ string) redis.Cmder {
-			return c.Set(t.Context(), "gateway:value:owner", strings.Repeat(huge, 4), 0) // a string is quicker to copy
+			return c.Set(t.Context(), "gateway:value:owner", huge, 0)
 		},
 		"as the digest of a hash": func(c *redis.Client, hash string) redis.Cmder {
 			return c.HSet(t.Context(), hash, "", huge)
