@@ -45,6 +45,7 @@ type Service struct {
 	identify Identify
 	now      func() time.Time
 	answers  *cache // nil if caching is off
+	hang     hangDetector
 }
 
 // Identify returns the user with a name and claims, see [auth.Verifier.Identify].
@@ -160,8 +161,8 @@ func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 	}
 
 	// Fall back to the stale answer, if stale_if_error_s allows it. A service that hangs fills the shared limits too.
-	// So if one of them has held the call back, earlier calls say whether the service is down.
-	hasServiceFailed := result == outage || (result == heldBack && s.answers.isServiceDown.Load())
+	// So if one of them has held the call back, the calls of others say whether it does.
+	hasServiceFailed := result == outage || (result == heldBack && s.hang.isHanging(s.now()))
 	isStillValid := s.answers.giveUp(key, s.now(), hasServiceFailed)
 	if use == revalidateAnswer && hasServiceFailed && isStillValid {
 		return cached, nil
@@ -214,7 +215,11 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
+	began := s.now()
 	call, err := s.upstream.Forward(callCtx, exchange)
+	if call.Status != 0 {
+		s.hang.recordResponse(s.now())
+	}
 	if err == nil {
 		// Forward only limits the time until the header and between reads. Apply timeout_ms to the whole body too.
 		bodyTimer := time.AfterFunc(time.Until(deadline), cancel)
@@ -234,6 +239,10 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 	hasClientLeft := ctx.Err() != nil || (hasDeadline && time.Until(clientDeadline) <= 0)
 	if hasClientLeft || errors.Is(err, proxy.ErrClientLimit) {
 		return Answer{}, abandoned, err
+	}
+
+	if call.WasSent && errors.Is(err, proxy.ErrTimeout) {
+		s.hang.recordTimeout(began, s.now())
 	}
 
 	// Do not wrap err. It can be context.Canceled from bodyTimer, which callers would mistake for a client disconnect.

@@ -158,6 +158,33 @@ routes: [{path: "/*", respond: {}}]
 			wantStatus: 503,
 		},
 		{
+			name: "four addresses use all connections long after a timeout",
+			prepare: func(l *logout) {
+				l.get("/?delay=500ms")
+				time.Sleep(time.Minute)
+				l.occupy(2, 5, "190ms")
+			},
+			wantStatus: 503,
+		},
+		{
+			name: "four addresses use all connections after a timeout during which others were served",
+			prepare: func(l *logout) {
+				go l.get("/other")
+				l.get("/?delay=500ms")
+				l.occupy(2, 5, "190ms")
+			},
+			wantStatus: 503,
+		},
+		{
+			name: "four addresses use all connections right after a 500",
+			prepare: func(l *logout) {
+				l.service.answerPageWith(status(http.StatusInternalServerError))
+				l.get("/page", "X-Forwarded-For", "10.0.0.9")
+				l.occupy(2, 5, "190ms")
+			},
+			wantStatus: 503,
+		},
+		{
 			name: "she sends two requests at once after a real failure",
 			prepare: func(l *logout) {
 				l.failOnce()
