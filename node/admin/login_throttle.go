@@ -16,7 +16,7 @@ const failureDelay = 50 * time.Millisecond
 // address waits for failureDelay before it is checked.
 //
 // An operator can share an address with the attacker, who can keep its queue full. So a valid token of at least
-// [config.StrongTokenLength] skips the queue. A shorter one does so only on a connection that is authenticated.
+// [config.StrongTokenLength] skips the queue. A shorter one does so only on a connection that has sent it before.
 // Otherwise, the quick response would reveal it to an attacker who tries tokens without waiting for the slow ones.
 type loginThrottle struct {
 	seed  maphash.Seed
@@ -39,7 +39,7 @@ func (t *loginThrottle) lockFor(client netip.Addr) chan struct{} {
 // checkToken returns the account that a token belongs to, or nil. It blocks while the client's address is throttled.
 func (a *authenticator) checkToken(from *conn, given string) *tokenAccount {
 	account := a.accounts().withToken(given)
-	if account != nil && (len(given) >= config.StrongTokenLength || from.isAuthenticated()) {
+	if account != nil && (len(given) >= config.StrongTokenLength || account == from.account) {
 		return account
 	}
 	if account == nil {
@@ -57,6 +57,7 @@ func (a *authenticator) checkToken(from *conn, given string) *tokenAccount {
 	// Look again, because a reload may have removed the account during the wait.
 	if account := a.accounts().withToken(given); account != nil {
 		<-lock
+		from.account = account
 		return account
 	}
 

@@ -202,7 +202,8 @@ type conn struct {
 	peer     netip.AddrPort
 	client   netip.Addr // see [clientAddr]
 	openedAt time.Time
-	state    atomic.Int32 // a [connState]
+	state    atomic.Int32  // a [connState]
+	account  *tokenAccount // whose short token has passed the throttle last; may be nil
 
 	reader *bufio.Reader // keeps the bytes of the next request that watchDisconnect has read
 	lines  server.LineLimit

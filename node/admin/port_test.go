@@ -180,3 +180,21 @@ func TestWrongTokensDoNotDelayAnAuthenticatedConnection(t *testing.T) {
 		}
 	})
 }
+
+// Otherwise a viewer could try the tokens of others at full speed, and hang up whenever the response is not instant.
+func TestOwnTokenDoesNotLetAnotherOneSkipTheThrottle(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		port := startWith(t, Options{Access: withTeam()})
+		conn := port.connect(someClient)
+		port.exchange(conn, format("GET /whoami", "", bearer("viewer")))
+		port.send("GET /whoami", "", bearer("wrong"))
+
+		began := time.Now()
+		port.exchange(conn, format("GET /whoami", "", bearer("admin")))
+
+		if took := time.Since(began); took != failureDelay {
+			t.Errorf("the request took %s, want %s", took, failureDelay)
+		}
+	})
+}
