@@ -106,8 +106,8 @@ func (e entry) nearMiss(method, path string) (NearMiss, bool) {
 // fileExtension matches the extension in /index.php and /*.cgi, but not the ".0" in /v1.0.
 var fileExtension = regexp.MustCompile(`\.[A-Za-z][^/]*$`)
 
-// fileName matches a pattern whose last segment spells out a name and its suffix, as /app.js and /app.*.js do. Its route
-// is meant for that file, and not for the resource /app. /*.js and /app.* also match the formats of that resource.
+// fileName matches a pattern whose last segment spells out a name and its suffix, as /app.js and /app.*.js do. Its
+// route is meant for that file, and not for the resource /app. /*.js and /app.* also match that resource's formats.
 var fileName = regexp.MustCompile(`/([^/*:][^/*]*)?\.[^/]*[^/*]/?$`)
 
 // NewLenient builds a LenientRouter from valid routes.
