@@ -123,6 +123,7 @@ func (n *Node) newCertificateManager() (*acme.Manager, error) {
 		DirectoryURL: acmeConfig.DirectoryURL,
 		CAFile:       acmeConfig.CAFile,
 		HasHTTPPort:  cfg.Server.HTTPPort != 0,
+		Dial:         n.options.DialDomain,
 		Log:          n.log,
 	}
 

@@ -2,6 +2,7 @@ package harness
 
 import (
 	"context"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -47,6 +48,15 @@ func StartFile(tb testing.TB, path string, env ...string) *Node {
 func StartWithClock(tb testing.TB, config string, now func() time.Time, env ...string) *Node {
 	tb.Helper()
 	return newNode(tb, config).start(node.Options{Lookup: lookup(env), Now: now})
+}
+
+// StartWithDomainsAt is like [Start], but for the node, the domains of server.tls.acme lead to addr.
+func StartWithDomainsAt(tb testing.TB, config, addr string) *Node {
+	tb.Helper()
+	dial := func(ctx context.Context, network, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, network, addr)
+	}
+	return StartWithOptions(tb, config, node.Options{DialDomain: dial})
 }
 
 // StartWithMiddleware is like [Start], with middleware that routes can name.

@@ -11,12 +11,15 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"slices"
 
+	"github.com/rs/zerolog"
 	"golang.org/x/crypto/acme"
 
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -28,6 +31,8 @@ type authority struct {
 	tokens        *tokens
 	client        *acme.Client
 	challengeType string
+	dial          dns.DialFunc // for the self-check
+	log           zerolog.Logger
 }
 
 // newAuthority returns an ACME client. It derives the account key from the cluster key, so that all nodes use the same
@@ -62,7 +67,18 @@ func newAuthority(opts Options, t *tokens, clusterKey secret.String) (*authority
 	if opts.HasHTTPPort {
 		challengeType = overHTTP
 	}
-	return &authority{email: opts.Email, tokens: t, client: client, challengeType: challengeType}, nil
+	dial := opts.Dial
+	if dial == nil {
+		dial = new(net.Dialer).DialContext
+	}
+	return &authority{
+		email:         opts.Email,
+		tokens:        t,
+		client:        client,
+		challengeType: challengeType,
+		dial:          dial,
+		log:           opts.Log,
+	}, nil
 }
 
 // order obtains a new certificate for the domain from the certificate authority. This takes seconds, sometimes minutes.
@@ -132,6 +148,12 @@ func (a *authority) passChallenge(ctx context.Context, domain, url string) error
 	if err := a.tokens.put(ctx, domain, challenge.Token); err != nil {
 		return err
 	}
+
+	err = a.selfCheck(ctx, domain, challenge.Token)
+	if err != nil && ctx.Err() == nil {
+		a.log.Warn().Err(err).Str("domain", domain).Msg("cannot reach the domain from this node, ordering anyway")
+	}
+
 	if _, err := a.client.Accept(ctx, challenge); err != nil {
 		return err
 	}

@@ -24,6 +24,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
@@ -80,6 +81,8 @@ type Options struct {
 
 	// HasHTTPPort selects the http-01 challenge, see [Manager.HTTPChallenge]. Otherwise, tls-alpn-01 is used.
 	HasHTTPPort bool
+	// Dial connects to port 80 or 443 of a domain for the self-check. The default is a [net.Dialer].
+	Dial dns.DialFunc
 }
 
 // New returns a manager. It orders nothing before [Manager.Run].

@@ -154,8 +154,9 @@ func TestACMEWithTLSChallenge(t *testing.T) {
 	authority := startACMEServer(t, func() error { return checkTLSChallenge(testutil.Loopback(config.Port)) })
 	config.Server = authority.serverKeys()
 
-	first := harness.Start(t, config.YAML())
+	first := harness.StartWithDomainsAt(t, config.YAML(), testutil.Loopback(config.Port))
 	authority.expectCertificate(t, first)
+	expectSelfCheckPassed(t, first)
 
 	// Another node finds the certificate in Redis, without the certificate authority.
 	authority.Close()
@@ -171,8 +172,9 @@ func TestACMEWithHTTPChallenge(t *testing.T) {
 	authority := startACMEServer(t, func() error { return checkHTTPChallenge(httpAddr) })
 
 	withHTTPPort := fmt.Sprintf("%s, http_port: %d", authority.serverKeys(), httpPort)
-	first := harness.Start(t, harness.Config{Redis: redis.Addr, Server: withHTTPPort}.YAML())
+	first := harness.StartWithDomainsAt(t, harness.Config{Redis: redis.Addr, Server: withHTTPPort}.YAML(), httpAddr)
 	authority.expectCertificate(t, first)
+	expectSelfCheckPassed(t, first)
 
 	// Another node finds the certificate in Redis, without the certificate authority.
 	authority.Close()
@@ -226,10 +228,12 @@ func TestOldNodeAnswersTheChallengeForANewDomain(t *testing.T) {
 			harness.Start(t, oldConfig.YAML())
 
 			newConfig := harness.Config{Redis: oldConfig.Redis, Server: authority.serverKeys()}
+			oldAddr := testutil.Loopback(oldConfig.Port)
 			if challenge == "http-01" {
+				oldAddr = testutil.Loopback(httpPorts[0])
 				newConfig.Server += fmt.Sprint(", http_port: ", httpPorts[1])
 			}
-			authority.expectCertificate(t, harness.Start(t, newConfig.YAML()))
+			authority.expectCertificate(t, harness.StartWithDomainsAt(t, newConfig.YAML(), oldAddr))
 		})
 	}
 }
@@ -243,7 +247,7 @@ func TestFloodOfChallengesCostsFewRedisCalls(t *testing.T) {
 	httpAddr := testutil.Loopback(httpPort)
 	authority := startACMEServer(t, func() error { return checkHTTPChallenge(httpAddr) })
 	server := fmt.Sprintf("%s, http_port: %d", authority.serverKeys(), httpPort)
-	node := harness.Start(t, harness.Config{Redis: redis.Addr, Server: server}.YAML())
+	node := harness.StartWithDomainsAt(t, harness.Config{Redis: redis.Addr, Server: server}.YAML(), httpAddr)
 	authority.expectCertificate(t, node)
 
 	countGets := func() int {
@@ -292,7 +296,7 @@ func TestACMEWithStorageDir(t *testing.T) {
 		domain, authority.URL, authority.caFile, dir)
 	server := []string{acme, fmt.Sprint("http_port: ", port), "http_redirect: false"}
 
-	node := harness.Start(t, nodetest.ConfigFile("", server...))
+	node := harness.StartWithDomainsAt(t, nodetest.ConfigFile("", server...), testutil.Loopback(port))
 	authority.expectCertificate(t, node)
 
 	// A reload, here with an arbitrary new route, must accept these settings and leave the certificate on disk. After
@@ -350,6 +354,15 @@ func (s *acmeServer) expectCertificate(t *testing.T, node *harness.Node) {
 	defer conn.Close()
 	if got := conn.ConnectionState().PeerCertificates[0].SerialNumber.Int64(); got != serial {
 		t.Errorf("a client that names no domain gets the certificate %d, want %d", got, serial)
+	}
+}
+
+// expectSelfCheckPassed checks that a node has answered its own challenge before it asked for the validation.
+func expectSelfCheckPassed(t *testing.T, node *harness.Node) {
+	t.Helper()
+	nodetest.WaitForLog(t, node, "certificate ordered")
+	if line := node.Log.Line("cannot reach the domain"); line != "" {
+		t.Errorf("the self-check has failed: %s", line)
 	}
 }
 

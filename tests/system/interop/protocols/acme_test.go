@@ -101,7 +101,7 @@ func balance(t *testing.T, port int, addrs []string) {
 			go func() {
 				defer client.Close()
 				first := int(next.Add(1))
-				for i := range addrs { // some nodes may not have started yet
+				for i := range addrs { // a node may have stopped
 					node, err := net.Dial("tcp", addrs[(first+i)%len(addrs)])
 					if err != nil {
 						continue
@@ -130,18 +130,14 @@ type acmeOptions struct {
 	lifetime time.Duration // of the certificates
 }
 
-// startACMECluster starts the nodes behind a load balancer, which sends each challenge to a different node.
+// startACMECluster starts the nodes, and only then their load balancer, which sends each challenge to a different node.
 func startACMECluster(t *testing.T, options acmeOptions) *acmeCluster {
 	t.Helper()
-	ports := testutil.Ports(t, 8)
+	ports := testutil.Ports(t, 7)
 	tlsAddrs := testutil.Addresses(ports[:3])
 	httpAddrs := testutil.Addresses(ports[3:6])
-	if options.overHTTP {
-		balance(t, ports[6], httpAddrs)
-	} else {
-		balance(t, ports[7], tlsAddrs)
-	}
-	pebble := startPebble(t, ports[6], ports[7], options.lifetime)
+	publicPort := ports[6]
+	pebble := startPebble(t, publicPort, publicPort, options.lifetime)
 
 	c := &acmeCluster{pebble: pebble, redis: harness.StartRedis(t)}
 	config := harness.Config{
@@ -160,7 +156,7 @@ routes:
 		config.Server = fmt.Sprintf(
 			"drain_delay_ms: 0, tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q}}, http_port: %s",
 			domain, pebble.URL+wfe.DirectoryPath, pebble.caFile, portOrNone(httpPort))
-		c.nodes = append(c.nodes, harness.Start(t, config.YAML()))
+		c.nodes = append(c.nodes, harness.StartWithDomainsAt(t, config.YAML(), testutil.Loopback(publicPort)))
 		config.Join = c.nodes[0].Cluster().Own().Address
 	}
 
@@ -169,6 +165,12 @@ routes:
 			httpPort = 0
 		}
 		c.start(ports[i], httpPort)
+	}
+
+	if options.overHTTP {
+		balance(t, publicPort, httpAddrs)
+	} else {
+		balance(t, publicPort, tlsAddrs)
 	}
 	return c
 }
