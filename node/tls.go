@@ -22,7 +22,7 @@ func (n *Node) serverTLS(cfg config.ServerTLS) (*tls.Config, error) {
 		return nil, err
 	}
 	n.certificateFiles = files
-	n.registry.MustRegister(acme.Collector(n.expiries))
+	n.registry.MustRegister(acme.Collector(n.certificateStatuses))
 
 	n.certificates, err = n.newCertificateManager()
 	if err != nil {
@@ -150,14 +150,14 @@ func (n *Node) newCertificateManager() (*acme.Manager, error) {
 	return acme.New(opts)
 }
 
-// expiries returns when the certificates of the data port expire.
-func (n *Node) expiries() []acme.Expiry {
-	all := []acme.Expiry{}
+// certificateStatuses describes the certificates of the data port.
+func (n *Node) certificateStatuses() []acme.Status {
+	all := []acme.Status{}
 	for _, c := range n.certificateFiles {
-		all = append(all, acme.ExpiryOf(c.Certificate()))
+		all = append(all, acme.StatusOf(c.Certificate()))
 	}
 	if n.certificates != nil {
-		all = append(all, n.certificates.Expiries()...)
+		all = append(all, n.certificates.Statuses()...)
 	}
 	return all
 }

@@ -77,7 +77,7 @@ func TestProblemsOfNodes(t *testing.T) {
 		"the reload has failed on 2 nodes: x\ny",
 		"the reload has failed on node b: z")
 
-	expectFindings(t, "an expired certificate", View{Certificates: []acme.Expiry{
+	expectFindings(t, "an expired certificate", View{Certificates: []acme.Status{
 		{Domain: "a", Expires: time.Now().Add(time.Hour)},
 		{Domain: "b", Expires: time.Now().Add(-time.Hour)},
 	}}, "there is no valid certificate for b")

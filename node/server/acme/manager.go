@@ -60,8 +60,15 @@ type Manager struct {
 
 	selfSigned *tls.Certificate // served until a real certificate is available
 
-	mu           sync.RWMutex
-	certificates map[string]*tls.Certificate // by domain
+	mu      sync.RWMutex
+	domains []*domainState // in the order of the configuration; replaced, never modified
+	byName  map[string]*domainState
+}
+
+// domainState is what a node knows about a domain. Only one goroutine changes it.
+type domainState struct {
+	name        string
+	certificate atomic.Pointer[tls.Certificate] // nil until there is one
 }
 
 // Options configure a [Manager].
@@ -88,9 +95,15 @@ type Options struct {
 // New returns a manager. It orders nothing before [Manager.Run].
 func New(opts Options) (*Manager, error) {
 	m := &Manager{
-		options:      opts,
-		store:        &store{values: opts.Values, locks: opts.Locks, authority: opts.DirectoryURL},
-		certificates: map[string]*tls.Certificate{},
+		options: opts,
+		store:   &store{values: opts.Values, locks: opts.Locks, authority: opts.DirectoryURL},
+		byName:  map[string]*domainState{},
+	}
+	for _, name := range opts.Domains {
+		if m.byName[name] == nil {
+			m.byName[name] = &domainState{name: name}
+		}
+		m.domains = append(m.domains, m.byName[name])
 	}
 	m.tokens = newTokens(m.store)
 	m.order = func(ctx context.Context, domain string) (*tls.Certificate, error) {
@@ -124,14 +137,25 @@ func (m *Manager) UseKey(key secret.String) error {
 // Certificate returns the certificate of a domain, and nil if there is none yet. It never waits for an order.
 func (m *Manager) Certificate(domain string) *tls.Certificate {
 	m.mu.RLock()
+	d := m.byName[strings.ToLower(domain)]
+	m.mu.RUnlock()
+
+	if d == nil {
+		return nil
+	}
+	return d.certificate.Load()
+}
+
+func (m *Manager) allDomains() []*domainState {
+	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.certificates[strings.ToLower(domain)]
+	return m.domains
 }
 
 // AnyCertificate returns a certificate for clients that name no domain, such as health checks.
 func (m *Manager) AnyCertificate() *tls.Certificate {
-	for _, domain := range m.options.Domains {
-		if certificate := m.Certificate(domain); certificate != nil {
+	for _, d := range m.allDomains() {
+		if certificate := d.certificate.Load(); certificate != nil {
 			return certificate
 		}
 	}
@@ -149,37 +173,37 @@ func (m *Manager) Load() {
 	ctx, cancel := context.WithTimeout(context.Background(), loadTimeout)
 	defer cancel()
 
-	for _, domain := range m.options.Domains {
-		m.syncWithStore(ctx, domain)
+	for _, d := range m.allDomains() {
+		m.syncWithStore(ctx, d)
 	}
 }
 
 // Run gets a certificate for each domain and renews it in time. It blocks until ctx is canceled.
 func (m *Manager) Run(ctx context.Context) {
 	var running sync.WaitGroup
-	for _, domain := range m.options.Domains {
-		running.Go(func() { m.keepCertificate(ctx, domain) })
+	for _, d := range m.allDomains() {
+		running.Go(func() { m.keepCertificate(ctx, d) })
 	}
 	running.Wait()
 }
 
 // keepCertificate keeps the certificate of one domain up to date, until ctx is canceled.
-func (m *Manager) keepCertificate(ctx context.Context, domain string) {
-	if m.Certificate(domain) == nil {
-		m.options.Log.Warn().Str("domain", domain).Msg("no certificate yet, clients receive a self-signed one")
+func (m *Manager) keepCertificate(ctx context.Context, d *domainState) {
+	if d.certificate.Load() == nil {
+		m.options.Log.Warn().Str("domain", d.name).Msg("no certificate yet, clients receive a self-signed one")
 	}
 
 	for ctx.Err() == nil {
-		isSynced := m.syncWithStore(ctx, domain)
-		if isSynced && isDue(m.Certificate(domain)) {
-			hasLock, err := m.store.lock(ctx, domain, retryTime)
+		isSynced := m.syncWithStore(ctx, d)
+		if isSynced && isDue(d.certificate.Load()) {
+			hasLock, err := m.store.lock(ctx, d.name, retryTime)
 			if hasLock && err == nil { // otherwise, the next check tries again
-				m.renew(ctx, domain)
+				m.renew(ctx, d)
 			}
 		}
 
 		interval := checkInterval
-		if m.Certificate(domain) == nil {
+		if d.certificate.Load() == nil {
 			interval = firstCheckInterval
 		}
 		deadline.Sleep(ctx, interval)
@@ -189,23 +213,23 @@ func (m *Manager) keepCertificate(ctx context.Context, domain string) {
 // syncWithStore compares this node's certificate for the domain with the stored one, and replaces the older by the
 // newer. So it both picks up another node's renewal, and restores a certificate that Redis has lost. It returns false
 // if the store cannot be reached.
-func (m *Manager) syncWithStore(ctx context.Context, domain string) bool {
-	text, err := m.store.get(ctx, domain)
+func (m *Manager) syncWithStore(ctx context.Context, d *domainState) bool {
+	text, err := m.store.get(ctx, d.name)
 	if err != nil {
 		return false
 	}
 	stored := decode(text)
-	own := m.Certificate(domain)
+	own := d.certificate.Load()
 
 	switch {
 	case isNewer(stored, own):
-		m.install(domain, stored)
+		m.install(d, stored)
 	case isNewer(own, stored):
 		text, err := encode(own)
 		if err != nil {
 			return false
 		}
-		if err := m.store.put(ctx, domain, text); err != nil {
+		if err := m.store.put(ctx, d.name, text); err != nil {
 			return false
 		}
 	}
@@ -213,45 +237,42 @@ func (m *Manager) syncWithStore(ctx context.Context, domain string) bool {
 }
 
 // install makes this node serve the certificate for the domain.
-func (m *Manager) install(domain string, certificate *tls.Certificate) {
-	m.mu.Lock()
-	m.certificates[domain] = certificate
-	m.mu.Unlock()
-
-	m.options.Log.Info().Str("domain", domain).Time("expires", expiry(certificate)).Msg("certificate loaded")
+func (m *Manager) install(d *domainState, certificate *tls.Certificate) {
+	d.certificate.Store(certificate)
+	m.options.Log.Info().Str("domain", d.name).Time("expires", expiry(certificate)).Msg("certificate loaded")
 }
 
 // renew makes up to two attempts to order a certificate. The caller must hold the lock for the domain.
-func (m *Manager) renew(ctx context.Context, domain string) {
+func (m *Manager) renew(ctx context.Context, d *domainState) {
 	orderCtx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
 
-	succeeded := m.tryOrder(orderCtx, domain, secondOrderTime)
+	succeeded := m.tryOrder(orderCtx, d, secondOrderTime)
 	if !succeeded {
 		hasTimeLeft := deadline.Sleep(orderCtx, secondOrderTime)
 		if hasTimeLeft {
-			m.tryOrder(orderCtx, domain, retryTime)
+			m.tryOrder(orderCtx, d, retryTime)
 		}
 	}
 
 	// Release the lock after a success, or if the node is stopping. If the certificate is still due, after two failures
 	// or because the clock is wrong, keep the lock as a backoff: no node orders again until the lock expires after
 	// retryTime.
-	if ctx.Err() != nil || !isDue(m.Certificate(domain)) {
-		m.store.unlock(domain)
+	if ctx.Err() != nil || !isDue(d.certificate.Load()) {
+		m.store.unlock(d.name)
 	}
 }
 
 // tryOrder makes one attempt to get a new certificate, and reports whether it succeeded. After a failure, it logs the
 // cause, and that the next attempt follows in retryIn.
-func (m *Manager) tryOrder(ctx context.Context, domain string, retryIn time.Duration) bool {
+func (m *Manager) tryOrder(ctx context.Context, d *domainState, retryIn time.Duration) bool {
 	// Another node may have ordered a certificate before this one had the lock.
-	isSynced := m.syncWithStore(ctx, domain)
-	if isSynced && !isDue(m.Certificate(domain)) {
+	isSynced := m.syncWithStore(ctx, d)
+	if isSynced && !isDue(d.certificate.Load()) {
 		return true
 	}
 
-	certificate, err := m.order(ctx, domain)
+	certificate, err := m.order(ctx, d.name)
 	if errors.Is(err, context.Canceled) {
 		return false // this node is stopping
 	}
@@ -259,14 +280,14 @@ func (m *Manager) tryOrder(ctx context.Context, domain string, retryIn time.Dura
 		err = certfile.WithAdvice(err, "server.tls.acme.ca_file")
 		m.options.Log.Error().
 			Err(err).
-			Str("domain", domain).
+			Str("domain", d.name).
 			Stringer("retry_in", retryIn).
 			Msg("cannot get a certificate")
 		return false
 	}
 
-	m.options.Log.Info().Str("domain", domain).Msg("certificate ordered")
-	m.install(domain, certificate)
-	m.syncWithStore(ctx, domain)
+	m.options.Log.Info().Str("domain", d.name).Msg("certificate ordered")
+	m.install(d, certificate)
+	m.syncWithStore(ctx, d)
 	return true
 }

@@ -7,33 +7,33 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Expiry says when the certificate of a domain expires.
-type Expiry struct {
+// Status describes the certificate of a domain.
+type Status struct {
 	Domain  string    `json:"domain"`
 	Expires time.Time `json:"expires"` // the zero time if the domain has no certificate yet
 }
 
-// ExpiryOf returns the expiry of a certificate that was loaded from a file.
-func ExpiryOf(certificate *tls.Certificate) Expiry {
+// StatusOf returns the status of a certificate that was loaded from a file.
+func StatusOf(certificate *tls.Certificate) Status {
 	leaf := certificate.Leaf
 	if len(leaf.DNSNames) > 0 {
-		return Expiry{leaf.DNSNames[0], leaf.NotAfter}
+		return Status{Domain: leaf.DNSNames[0], Expires: leaf.NotAfter}
 	}
-	return Expiry{leaf.Subject.CommonName, leaf.NotAfter}
+	return Status{Domain: leaf.Subject.CommonName, Expires: leaf.NotAfter}
 }
 
-// Expiries returns the certificate expiry of each domain.
-func (m *Manager) Expiries() []Expiry {
-	var all []Expiry
-	for _, domain := range m.options.Domains {
-		all = append(all, Expiry{domain, expiry(m.Certificate(domain))})
+// Statuses returns the status of each domain.
+func (m *Manager) Statuses() []Status {
+	var all []Status
+	for _, d := range m.allDomains() {
+		all = append(all, Status{Domain: d.name, Expires: expiry(d.certificate.Load())})
 	}
 	return all
 }
 
-// Collector is a function that lists certificate expiries. It implements [prometheus.Collector] to export them as a
+// Collector is a function that lists certificates. It implements [prometheus.Collector] to export their expiry as a
 // gauge.
-type Collector func() []Expiry
+type Collector func() []Status
 
 //nolint:gochecknoglobals // a constant
 var expiryMetric = prometheus.NewDesc("gateway_certificate_expiry_timestamp_seconds",
