@@ -657,6 +657,32 @@ func TestGossipKeysNeedNoRestart(t *testing.T) {
 	f(`"${NONE:-}"`, `["${KEY}"]`, "cluster.secret_key")
 }
 
+func TestACMEDomainsNeedNoRestart(t *testing.T) {
+	t.Parallel()
+	const running = `server: {tls: {acme: {domains: [a.example], storage_dir: /data}}}`
+
+	tests := []struct {
+		name, next string
+		want       []string
+	}{
+		{"a domain is added", `server: {tls: {acme: {domains: [a.example, b.example], storage_dir: /data}}}`, nil},
+		{"the domain is replaced", `server: {tls: {acme: {domains: [b.example], storage_dir: /data}}}`, nil},
+		{"ACME is switched off", `server: {}`, []string{"server.tls"}},
+		{
+			"another key changes too",
+			`server: {tls: {acme: {domains: [b.example], storage_dir: /other}}}`,
+			[]string{"server.tls"},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			if got := RestartRequired(mustParse(t, running), mustParse(t, test.next)); !slices.Equal(got, test.want) {
+				t.Errorf("%s needs a restart for %v, want %v", test.next, got, test.want)
+			}
+		})
+	}
+}
+
 func TestRedactedHidesSecrets(t *testing.T) {
 	t.Parallel()
 	cfg := mustParse(t, `

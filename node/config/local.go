@@ -30,6 +30,13 @@ func RestartRequired(running, next *Config) []string {
 		changed = append(changed, "cluster.secret_key")
 	}
 
+	// The domains can change too, unless that switches ACME on or off.
+	if len(running.Server.TLS.ACME.Domains) > 0 && len(next.Server.TLS.ACME.Domains) > 0 {
+		withOldDomains := *next
+		withOldDomains.Server.TLS.ACME.Domains = running.Server.TLS.ACME.Domains
+		next = &withOldDomains
+	}
+
 	nextSections := next.localSections()
 	for i, section := range running.localSections() {
 		if section.Is("reloadable") {

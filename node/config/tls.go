@@ -26,7 +26,8 @@ type ServerTLS struct {
 
 // ACME configures certificates that a certificate authority issues automatically, as Let's Encrypt does.
 type ACME struct {
-	Domains []string `yaml:"domains"`               // each gets a certificate of its own
+	// Domains each get a certificate of their own. A reload can change them; see [RestartRequired].
+	Domains []string `yaml:"domains"`
 	Email   string   `yaml:"email" needs:"domains"` // for notices from the certificate authority
 	// DirectoryURL is the ACME server's directory. The default is Let's Encrypt.
 	DirectoryURL string `yaml:"directory_url" needs:"domains"`

@@ -12,9 +12,11 @@
 package acme
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -60,6 +62,8 @@ type Manager struct {
 
 	selfSigned *tls.Certificate // served until a real certificate is available
 
+	domainsChanged chan struct{} // wakes up Run; capacity 1
+
 	mu      sync.RWMutex
 	domains []*domainState // in the order of the configuration; replaced, never modified
 	byName  map[string]*domainState
@@ -73,7 +77,7 @@ type domainState struct {
 
 // Options configure a [Manager].
 type Options struct {
-	// Domains must not be empty. Each domain gets a certificate of its own.
+	// Domains must not be empty. Each domain gets a certificate of its own. [Manager.SetDomains] replaces them.
 	Domains []string
 
 	// These are the settings email, directory_url and ca_file of server.tls.acme.
@@ -95,16 +99,11 @@ type Options struct {
 // New returns a manager. It orders nothing before [Manager.Run].
 func New(opts Options) (*Manager, error) {
 	m := &Manager{
-		options: opts,
-		store:   &store{values: opts.Values, locks: opts.Locks, authority: opts.DirectoryURL},
-		byName:  map[string]*domainState{},
+		options:        opts,
+		store:          &store{values: opts.Values, locks: opts.Locks, authority: opts.DirectoryURL},
+		domainsChanged: make(chan struct{}, 1),
 	}
-	for _, name := range opts.Domains {
-		if m.byName[name] == nil {
-			m.byName[name] = &domainState{name: name}
-		}
-		m.domains = append(m.domains, m.byName[name])
-	}
+	m.SetDomains(opts.Domains)
 	m.tokens = newTokens(m.store)
 	m.order = func(ctx context.Context, domain string) (*tls.Certificate, error) {
 		return m.authority.Load().order(ctx, domain)
@@ -132,6 +131,29 @@ func (m *Manager) UseKey(key secret.String) error {
 
 	m.authority.Store(a)
 	return nil
+}
+
+// SetDomains replaces the domains. Those that stay are not affected. A removed domain is no longer served or ordered,
+// but its certificate stays in the store, because other nodes may still have the domain.
+func (m *Manager) SetDomains(names []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	var domains []*domainState
+	byName := map[string]*domainState{}
+	for _, name := range names {
+		if byName[name] == nil {
+			byName[name] = cmp.Or(m.byName[name], &domainState{name: name})
+			domains = append(domains, byName[name])
+		}
+	}
+	m.domains = domains
+	m.byName = byName
+
+	select {
+	case m.domainsChanged <- struct{}{}:
+	default:
+	}
 }
 
 // Certificate returns the certificate of a domain, and nil if there is none yet. It never waits for an order.
@@ -181,16 +203,38 @@ func (m *Manager) Load() {
 // Run gets a certificate for each domain and renews it in time. It blocks until ctx is canceled.
 func (m *Manager) Run(ctx context.Context) {
 	var running sync.WaitGroup
-	for _, d := range m.allDomains() {
-		running.Go(func() { m.keepCertificate(ctx, d) })
+	defer running.Wait()
+
+	// Each domain has its own goroutine, so that one that fails delays no other.
+	cancels := map[*domainState]context.CancelFunc{}
+	for {
+		domains := m.allDomains()
+		for d, cancel := range cancels {
+			if !slices.Contains(domains, d) {
+				cancel()
+				delete(cancels, d)
+			}
+		}
+		for _, d := range domains {
+			if cancels[d] == nil {
+				domainCtx, cancel := context.WithCancel(ctx)
+				cancels[d] = cancel
+				running.Go(func() { m.keepCertificate(domainCtx, d) })
+			}
+		}
+
+		select {
+		case <-ctx.Done():
+			return
+		case <-m.domainsChanged:
+		}
 	}
-	running.Wait()
 }
 
 // keepCertificate keeps the certificate of one domain up to date, until ctx is canceled.
 func (m *Manager) keepCertificate(ctx context.Context, d *domainState) {
 	if d.certificate.Load() == nil {
-		m.options.Log.Warn().Str("domain", d.name).Msg("no certificate yet, clients receive a self-signed one")
+		m.options.Log.Warn().Str("domain", d.name).Msg("no certificate yet, clients receive an invalid one")
 	}
 
 	for ctx.Err() == nil {

@@ -9,6 +9,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"math/big"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -19,7 +20,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 )
 
-const domain = "api.example.com"
+const (
+	domain           = "api.example.com"
+	secondDomain     = "www.example.com"
+	domainWithoutDNS = "new.example.com" // its orders fail
+)
 
 // lifetime is how long the certificates of an [issuer] are valid. It is short, so that the tests check the certificates
 // fewer times.
@@ -30,11 +35,18 @@ type issuer struct {
 	mu     sync.Mutex
 	orders int
 	isDown bool
+
+	failures []time.Time // when the orders for domainWithoutDNS began
 }
 
 // order takes 10 s, and issues a certificate whose serial number is the count of orders.
-func (i *issuer) order(context.Context, string) (*tls.Certificate, error) {
+func (i *issuer) order(_ context.Context, domain string) (*tls.Certificate, error) {
 	i.mu.Lock()
+	if domain == domainWithoutDNS {
+		i.failures = append(i.failures, time.Now())
+		i.mu.Unlock()
+		return nil, errors.New("DNS problem: NXDOMAIN")
+	}
 	i.orders++
 	serial := int64(i.orders)
 	isDown := i.isDown
@@ -72,6 +84,13 @@ func (i *issuer) setDown(isDown bool) (orders int) {
 	i.isDown = isDown
 	i.orders = 0
 	return orders
+}
+
+// failureTimes returns when the orders for domainWithoutDNS began.
+func (i *issuer) failureTimes() []time.Time {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return slices.Clone(i.failures)
 }
 
 // expectOrders checks how many orders there were since the start, or since the last setDown.
@@ -188,5 +207,65 @@ func TestStoreIsRestored(t *testing.T) {
 
 			expectSerial(t, nodes, 1) // a second order would have the number 2
 		}
+	})
+}
+
+func setDomains(nodes []*Manager, domains ...string) {
+	for _, node := range nodes {
+		node.SetDomains(domains)
+	}
+}
+
+// During a rollout, the nodes have different domains.
+func TestAddedDomainIsOrderedOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		authority := &issuer{}
+		nodes := startNodes(t, newMemory(), authority)
+		time.Sleep(time.Minute)
+
+		for i, node := range nodes {
+			node.SetDomains([]string{domain, secondDomain})
+			expectSerial(t, nodes, 1) // the first domain is served without a gap
+
+			time.Sleep(time.Minute)
+			if node.Certificate(secondDomain) == nil {
+				t.Errorf("node %d has no certificate for the added domain", i)
+			}
+		}
+
+		authority.expectOrders(t, 2) // one for each domain
+	})
+}
+
+func TestRemovedDomainIsNeitherServedNorOrdered(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		authority := &issuer{}
+		nodes := startNodes(t, newMemory(), authority)
+		setDomains(nodes, domain, domainWithoutDNS)
+		time.Sleep(30 * time.Second)
+
+		setDomains(nodes, secondDomain)
+		time.Sleep(time.Hour)
+
+		if nodes[0].Certificate(domain) != nil {
+			t.Error("the certificate of a removed domain is still served")
+		}
+		if got := len(authority.failureTimes()); got != 1 {
+			t.Errorf("got %d orders for a removed domain, want only the one before its removal", got)
+		}
+	})
+}
+
+func TestFailingDomainDoesNotDelayRenewals(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		nodes := startNodes(t, newMemory(), &issuer{})
+		setDomains(nodes, domainWithoutDNS, domain)
+
+		time.Sleep(lifetime*2/3 + time.Minute)
+
+		expectSerial(t, nodes, 2)
 	})
 }
