@@ -112,9 +112,7 @@ routes:
 	config.Join = second.Cluster().Own().Address
 	config.Server = `drain_delay_ms: 0, tls: {acme: {domains: [a.example], directory_url: "https://127.0.0.1:1/"}}`
 	third := startNode(t, config)
-	testutil.Eventually(t, "the node orders a certificate", func() bool {
-		return len(redis.Client.Keys(t.Context(), "*:lock:*").Val()) > 0
-	})
+	nodetest.WaitForLog(t, third, "cannot get a certificate")
 	third.Stop()
 
 	// No right is superfluous: Redis has run each command that the rules allow with a plus.

@@ -14,6 +14,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"time"
 
 	"github.com/rs/zerolog"
 	"golang.org/x/crypto/acme"
@@ -49,7 +50,12 @@ func newAuthority(opts Options, t *tokens, clusterKey secret.String) (*authority
 		return nil, err // the seed is not a valid P-256 key, which happens once in 4 billion
 	}
 
-	client := &acme.Client{Key: accountKey, DirectoryURL: opts.DirectoryURL, UserAgent: "api-gateway"}
+	client := &acme.Client{
+		Key:          accountKey,
+		DirectoryURL: opts.DirectoryURL,
+		UserAgent:    "api-gateway",
+		RetryBackoff: retryBackoff,
+	}
 	if opts.CAFile != "" {
 		roots, err := certfile.ReadRoots(opts.CAFile)
 		if err != nil {
@@ -79,6 +85,17 @@ func newAuthority(opts Options, t *tokens, clusterKey secret.String) (*authority
 		dial:          dial,
 		log:           opts.Log,
 	}, nil
+}
+
+// retryBackoff returns the pause before the nth retry of a request to the CA, or 0 to give up. By default, the client
+// retries until the order times out, and meanwhile nothing would tell the operator about a rate limit or an outage.
+func retryBackoff(n int, _ *http.Request, resp *http.Response) time.Duration {
+	const maxRetries = 5
+
+	if n > maxRetries || resp.StatusCode == http.StatusTooManyRequests {
+		return 0
+	}
+	return time.Duration(n) * time.Second
 }
 
 // order obtains a new certificate for the domain from the certificate authority. This takes seconds, sometimes minutes.

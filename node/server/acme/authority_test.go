@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -140,6 +141,38 @@ func TestValidationWaitsForTheSelfCheck(t *testing.T) {
 
 				if got := validatedAt.Sub(start); got != test.wantValidationAfter || err != nil {
 					t.Errorf("got a validation after %v and the error %v, want %v", got, err, test.wantValidationAfter)
+				}
+			})
+		})
+	}
+}
+
+// Until an order has ended, the status cannot name the CA's reason.
+func TestOrderEndsSoonIfTheAuthorityRefuses(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		status    int
+		wantAfter time.Duration
+	}{
+		{http.StatusTooManyRequests, 0},
+		{http.StatusServiceUnavailable, (1 + 2 + 3 + 4 + 5) * time.Second},
+	}
+	for _, test := range tests {
+		t.Run(http.StatusText(test.status), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				client := newTestAuthority(t, nil, func(w http.ResponseWriter, _ *http.Request) {
+					w.WriteHeader(test.status)
+					fmt.Fprint(w, `{"detail": "come back later"}`)
+				})
+				ctx, cancel := context.WithTimeout(t.Context(), orderTimeout)
+				defer cancel()
+				start := time.Now()
+
+				_, err := client.order(ctx, domain)
+
+				got := time.Since(start)
+				if got != test.wantAfter || err == nil || !strings.Contains(err.Error(), "come back later") {
+					t.Errorf("got the error %v after %v, want the CA's reason after %v", err, got, test.wantAfter)
 				}
 			})
 		})

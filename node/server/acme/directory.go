@@ -69,8 +69,7 @@ func (d *Directory) Put(_ context.Context, name string, value []byte) error {
 	return os.Rename(temp.Name(), d.file(name))
 }
 
-// Lock implements [Locks]. There are no other nodes to exclude, but the lock is still needed as a backoff: after failed
-// orders, the manager leaves it locked until it expires.
+// Lock implements [Locks] for the goroutines of one node.
 func (d *Directory) Lock(_ context.Context, name string, duration time.Duration) (bool, error) {
 	expiry := time.Now().Add(duration)
 

@@ -24,7 +24,6 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/dns"
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
@@ -39,15 +38,10 @@ const (
 	// firstCheckInterval replaces checkInterval while there is no certificate.
 	firstCheckInterval = time.Second
 
-	// orderTimeout is how long a node tries to get a certificate, for both attempts together.
-	orderTimeout = 10 * time.Minute
-	// secondOrderTime is the pause between a failed order and the second attempt. A load balancer may need that long
-	// before it forwards requests, and so challenges, to a new node.
-	secondOrderTime = time.Minute
-	// retryTime is how long all nodes wait after two failed orders, because Let's Encrypt allows only five failures per
-	// hour. It is enforced as the expiry time of the domain's lock. So it must be longer than orderTimeout, or the lock
-	// could expire during an order.
-	retryTime = 30 * time.Minute
+	// orderTimeout bounds one attempt to get a certificate.
+	orderTimeout = 5 * time.Minute
+	// orderLockTime is when the lock of a domain expires if its node has crashed. It covers one attempt.
+	orderLockTime = orderTimeout + time.Minute
 )
 
 // Manager holds and renews the certificates of one node. It is safe for concurrent use.
@@ -73,6 +67,18 @@ type Manager struct {
 type domainState struct {
 	name        string
 	certificate atomic.Pointer[tls.Certificate] // nil until there is one
+	attempts    atomic.Pointer[attempts]        // never nil
+}
+
+func newDomainState(name string) *domainState {
+	d := &domainState{name: name}
+	d.attempts.Store(&attempts{})
+	return d
+}
+
+// shouldOrder reports whether a certificate is due, and the pause after the last attempt is over.
+func (d *domainState) shouldOrder() bool {
+	return isDue(d.certificate.Load()) && !time.Now().Before(d.attempts.Load().Next)
 }
 
 // Options configure a [Manager].
@@ -143,7 +149,7 @@ func (m *Manager) SetDomains(names []string) {
 	byName := map[string]*domainState{}
 	for _, name := range names {
 		if byName[name] == nil {
-			byName[name] = cmp.Or(m.byName[name], &domainState{name: name})
+			byName[name] = cmp.Or(m.byName[name], newDomainState(name))
 			domains = append(domains, byName[name])
 		}
 	}
@@ -239,11 +245,8 @@ func (m *Manager) keepCertificate(ctx context.Context, d *domainState) {
 
 	for ctx.Err() == nil {
 		isSynced := m.syncWithStore(ctx, d)
-		if isSynced && isDue(d.certificate.Load()) {
-			hasLock, err := m.store.lock(ctx, d.name, retryTime)
-			if hasLock && err == nil { // otherwise, the next check tries again
-				m.renew(ctx, d)
-			}
+		if isSynced && d.shouldOrder() {
+			m.renew(ctx, d)
 		}
 
 		interval := checkInterval
@@ -254,84 +257,49 @@ func (m *Manager) keepCertificate(ctx context.Context, d *domainState) {
 	}
 }
 
-// syncWithStore compares this node's certificate for the domain with the stored one, and replaces the older by the
-// newer. So it both picks up another node's renewal, and restores a certificate that Redis has lost. It returns false
-// if the store cannot be reached.
-func (m *Manager) syncWithStore(ctx context.Context, d *domainState) bool {
-	text, err := m.store.get(ctx, d.name)
-	if err != nil {
-		return false
-	}
-	stored := decode(text)
-	own := d.certificate.Load()
-
-	switch {
-	case isNewer(stored, own):
-		m.install(d, stored)
-	case isNewer(own, stored):
-		text, err := encode(own)
-		if err != nil {
-			return false
-		}
-		if err := m.store.put(ctx, d.name, text); err != nil {
-			return false
-		}
-	}
-	return true
-}
-
-// install makes this node serve the certificate for the domain.
-func (m *Manager) install(d *domainState, certificate *tls.Certificate) {
-	d.certificate.Store(certificate)
-	m.options.Log.Info().Str("domain", d.name).Time("expires", expiry(certificate)).Msg("certificate loaded")
-}
-
-// renew makes up to two attempts to order a certificate. The caller must hold the lock for the domain.
+// renew makes one attempt to order a certificate, unless another node is making one.
 func (m *Manager) renew(ctx context.Context, d *domainState) {
+	hasLock, err := m.store.lock(ctx, d.name, orderLockTime)
+	if !hasLock || err != nil {
+		return // the next check tries again
+	}
+	defer m.store.unlock(d.name)
+
+	// Another node may have made an attempt before this one had the lock.
+	if !m.syncWithStore(ctx, d) || !d.shouldOrder() {
+		return
+	}
+
+	record := d.attempts.Load().begun()
+	d.attempts.Store(&record)
+	if !m.syncWithStore(ctx, d) {
+		return // the store could not share the challenge either
+	}
+
 	orderCtx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
+	certificate, err := m.order(orderCtx, d.name)
+	if err != nil && ctx.Err() != nil {
+		return // this node is stopping, or the domain was removed
+	}
 
-	succeeded := m.tryOrder(orderCtx, d, secondOrderTime)
-	if !succeeded {
-		hasTimeLeft := deadline.Sleep(orderCtx, secondOrderTime)
-		if hasTimeLeft {
-			m.tryOrder(orderCtx, d, retryTime)
+	if err == nil {
+		m.options.Log.Info().Str("domain", d.name).Msg("certificate ordered")
+		m.install(d, certificate)
+		if isDue(certificate) { // without a pause, the nodes would order in a loop
+			err = errors.New("the new certificate is already due for renewal; check the clock of the node")
 		}
 	}
 
-	// Release the lock after a success, or if the node is stopping. If the certificate is still due, after two failures
-	// or because the clock is wrong, keep the lock as a backoff: no node orders again until the lock expires after
-	// retryTime.
-	if ctx.Err() != nil || !isDue(d.certificate.Load()) {
-		m.store.unlock(d.name)
-	}
-}
-
-// tryOrder makes one attempt to get a new certificate, and reports whether it succeeded. After a failure, it logs the
-// cause, and that the next attempt follows in retryIn.
-func (m *Manager) tryOrder(ctx context.Context, d *domainState, retryIn time.Duration) bool {
-	// Another node may have ordered a certificate before this one had the lock.
-	isSynced := m.syncWithStore(ctx, d)
-	if isSynced && !isDue(d.certificate.Load()) {
-		return true
-	}
-
-	certificate, err := m.order(ctx, d.name)
-	if errors.Is(err, context.Canceled) {
-		return false // this node is stopping
-	}
+	result := record.succeeded()
 	if err != nil {
-		err = certfile.WithAdvice(err, "server.tls.acme.ca_file")
+		result = record.failed(err)
 		m.options.Log.Error().
-			Err(err).
+			Str("error", result.Failure).
 			Str("domain", d.name).
-			Stringer("retry_in", retryIn).
+			Stringer("retry_in", result.pause()).
 			Msg("cannot get a certificate")
-		return false
 	}
-
-	m.options.Log.Info().Str("domain", d.name).Msg("certificate ordered")
-	m.install(d, certificate)
-	m.syncWithStore(ctx, d)
-	return true
+	d.attempts.Store(&result)
+	m.syncWithStore(context.WithoutCancel(ctx), d) // a node that is stopping must not lose the certificate
 }

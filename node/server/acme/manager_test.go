@@ -15,8 +15,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/rs/zerolog"
-
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 )
 
@@ -107,19 +105,36 @@ func (i *issuer) expectOrders(t *testing.T, want int) {
 // (checkInterval), and an order takes 10 s. So all of them have a new certificate within a minute.
 func startNodes(t *testing.T, store *memory, authority *issuer) []*Manager {
 	t.Helper()
-	options := Options{Domains: []string{domain}, Values: store, Locks: store, Key: "key", Log: zerolog.Nop()}
-
 	var nodes []*Manager
 	for range 3 {
-		node, err := New(options)
-		if err != nil {
-			t.Fatal(err)
-		}
-		node.order = authority.order
-		go node.Run(t.Context())
+		node, _ := startNode(t, Options{Domains: []string{domain}, Values: store, Locks: store}, authority.order)
 		nodes = append(nodes, node)
 	}
 	return nodes
+}
+
+// startNode starts a manager as a node does. The function stop returns when it has stopped.
+func startNode(
+	t *testing.T, options Options, order func(context.Context, string) (*tls.Certificate, error),
+) (node *Manager, stop func()) {
+	t.Helper()
+	options.Key = "key"
+	node, err := New(options)
+	if err != nil {
+		t.Fatal(err)
+	}
+	node.order = order
+	node.Load()
+
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { node.Run(ctx) })
+	stop = func() {
+		cancel()
+		running.Wait()
+	}
+	t.Cleanup(stop)
+	return node, stop
 }
 
 // expectSerial checks that all nodes have the certificate with this serial number.
@@ -156,28 +171,25 @@ func TestOneNodeRenewsTheCertificateForAll(t *testing.T) {
 	})
 }
 
-// Let's Encrypt allows five failures per hour. So all nodes together try twice, and then wait for half an hour.
 func TestNodesKeepTheirCertificateWhileTheAuthorityIsDown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		authority := &issuer{}
 		nodes := startNodes(t, newMemory(), authority)
 
-		// The outage begins just before the renewal is due, and lasts for three hours. A round of two orders begins
-		// every half hour: six of them, and a seventh if it falls into the extra minute.
-		// rounds of two orders begin.
+		// The outage begins just before the renewal is due, and lasts for three hours.
 		time.Sleep(lifetime * 2 / 3)
 		authority.setDown(true)
 		time.Sleep(3*time.Hour + time.Minute) // the certificate expires meanwhile, but stays in use
 		expectSerial(t, nodes, 1)
 
 		failedOrders := authority.setDown(false)
-		if failedOrders < 12 || failedOrders > 14 {
-			t.Errorf("got %d orders in 3 hours, want 12 to 14: four per hour", failedOrders)
+		if want := 4 + 7; failedOrders != want { // after 0, 1, 6 and 21 minutes, and then every 20 minutes
+			t.Errorf("got %d orders in 3 hours, want %d", failedOrders, want)
 		}
 
 		// One order succeeds. Its certificate has the number 1 again, because setDown has reset the count.
-		time.Sleep(time.Hour) // more than the wait of half an hour
+		time.Sleep(maxPause + time.Minute)
 		expectSerial(t, nodes, 1)
 		authority.expectOrders(t, 1)
 	})

@@ -33,6 +33,13 @@ func (m *memory) Put(_ context.Context, name string, value []byte) error {
 	return nil
 }
 
+// flush deletes all values, as a Redis without persistence does when it restarts.
+func (m *memory) flush() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	clear(m.values)
+}
+
 func (m *memory) Lock(_ context.Context, name string, d time.Duration) (bool, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -60,13 +67,17 @@ func TestNamesInTheStore(t *testing.T) {
 	if _, err := certificates.lock(t.Context(), "a.example", time.Minute); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"a.example", tokensName} { // a certificate, and the challenges
+	for _, name := range []string{"a.example", attemptsName("a.example"), tokensName} {
 		if err := certificates.put(t.Context(), name, []byte("value")); err != nil {
 			t.Fatal(err)
 		}
 	}
 
-	want := []string{"a.example https://ca.example/directory", "challenge tokens https://ca.example/directory"}
+	want := []string{
+		"a.example https://ca.example/directory",
+		"attempts for a.example https://ca.example/directory",
+		"challenge tokens https://ca.example/directory",
+	}
 	if got := slices.Sorted(maps.Keys(shared.values)); !slices.Equal(got, want) {
 		t.Errorf("got the values %q, want %q", got, want)
 	}

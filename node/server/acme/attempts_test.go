@@ -1,0 +1,128 @@
+package acme
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// expectSchedule checks the attempts of the first 90 minutes. Let's Encrypt allows five failures per hour, and the
+// sixth attempt comes 61 minutes after the first.
+func expectSchedule(t *testing.T, times []time.Time) {
+	t.Helper()
+	var got []int
+	for _, at := range times {
+		got = append(got, int(at.Sub(times[0]).Minutes()))
+	}
+	if want := []int{0, 1, 6, 21, 41, 61, 81}; !slices.Equal(got, want) {
+		t.Errorf("got attempts after %v minutes, want %v", got, want)
+	}
+}
+
+func TestNodesShareOneScheduleOfAttempts(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		authority := &issuer{}
+		setDomains(startNodes(t, newMemory(), authority), domainWithoutDNS)
+
+		time.Sleep(90 * time.Minute)
+
+		expectSchedule(t, authority.failureTimes())
+	})
+}
+
+func TestScheduleSurvivesAnEmptyRedis(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		authority := &issuer{}
+		shared := newMemory()
+		setDomains(startNodes(t, shared, authority), domainWithoutDNS)
+
+		for range 90 {
+			time.Sleep(30 * time.Second) // enough for all nodes to learn about an attempt
+			shared.flush()
+			time.Sleep(30 * time.Second)
+		}
+
+		expectSchedule(t, authority.failureTimes())
+	})
+}
+
+// The CA counts a failed validation even if the node has stopped before the result.
+func TestInterruptedAttemptsCountAfterARestart(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		shared := newMemory()
+		var attempts []time.Time
+		neverEnds := func(ctx context.Context, _ string) (*tls.Certificate, error) {
+			attempts = append(attempts, time.Now())
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+
+		for range 2 * 90 {
+			_, stop := startNode(t, Options{Domains: []string{domain}, Values: shared, Locks: shared}, neverEnds)
+			time.Sleep(30 * time.Second)
+			stop()
+		}
+
+		expectSchedule(t, attempts)
+	})
+}
+
+// To a node whose clock is far ahead, each new certificate looks expired.
+func TestCertificateThatIsDueAtOnceCountsAsAFailure(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		expired, err := (&issuer{}).order(t.Context(), domain)
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(lifetime)
+		shared := newMemory()
+		var attempts []time.Time
+		order := func(context.Context, string) (*tls.Certificate, error) {
+			attempts = append(attempts, time.Now())
+			return expired, nil
+		}
+
+		_, stop := startNode(t, Options{Domains: []string{domain}, Values: shared, Locks: shared}, order)
+		time.Sleep(90 * time.Minute)
+		stop()
+
+		expectSchedule(t, attempts)
+	})
+}
+
+func TestNodeWithAWrongClockDelaysOthersOnlyByOnePause(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		shared := newMemory()
+		nextYear, _ := json.Marshal(attempts{Version: 1, Count: 1, Next: time.Now().AddDate(1, 0, 0)})
+		if err := (&store{values: shared}).put(t.Context(), attemptsName(domain), nextYear); err != nil {
+			t.Fatal(err)
+		}
+
+		nodes := startNodes(t, shared, &issuer{})
+		time.Sleep(maxPause + time.Minute)
+
+		expectSerial(t, nodes, 1)
+	})
+}
+
+func TestFailureIsPrintableAndBounded(t *testing.T) {
+	t.Parallel()
+	fromCA := errors.New("first line\n\tsecond line \x1b[2J" + strings.Repeat("x", 1<<20))
+
+	got := attempts{}.failed(fromCA).Failure
+
+	if want := "first line second line \uFFFD[2Jxxx"; !strings.HasPrefix(got, want) || len(got) > 2100 {
+		t.Errorf("got %d bytes that begin with %.50q, want about 2 kB that begin with %q", len(got), got, want)
+	}
+}

@@ -1,0 +1,69 @@
+package acme
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+)
+
+// syncWithStore compares what this node knows about the domain with the store, and replaces the older by the newer. So
+// it both picks up another node's renewal, and restores what Redis has lost. It returns false if the store cannot be
+// read or written.
+func (m *Manager) syncWithStore(ctx context.Context, d *domainState) bool {
+	return m.syncWith(ctx, m.store, d) == nil
+}
+
+func (m *Manager) syncWith(ctx context.Context, s *store, d *domainState) error {
+	if err := m.syncCertificate(ctx, s, d); err != nil {
+		return err
+	}
+	return syncAttempts(ctx, s, d)
+}
+
+func (m *Manager) syncCertificate(ctx context.Context, s *store, d *domainState) error {
+	text, err := s.get(ctx, d.name)
+	if err != nil {
+		return err
+	}
+	stored := decode(text)
+	own := d.certificate.Load()
+
+	switch {
+	case isNewer(stored, own):
+		m.install(d, stored)
+	case isNewer(own, stored):
+		text, err := encode(own)
+		if err != nil {
+			return err
+		}
+		return s.put(ctx, d.name, text)
+	}
+	return nil
+}
+
+func syncAttempts(ctx context.Context, s *store, d *domainState) error {
+	text, err := s.get(ctx, attemptsName(d.name))
+	if err != nil {
+		return err
+	}
+	stored := decodeAttempts(text)
+	own := d.attempts.Load()
+
+	switch {
+	case stored.Version > own.Version:
+		d.attempts.Store(&stored)
+	case own.Version > stored.Version:
+		text, err := json.Marshal(own)
+		if err != nil {
+			return err
+		}
+		return s.put(ctx, attemptsName(d.name), text)
+	}
+	return nil
+}
+
+// install makes this node serve the certificate for the domain.
+func (m *Manager) install(d *domainState, certificate *tls.Certificate) {
+	d.certificate.Store(certificate)
+	m.options.Log.Info().Str("domain", d.name).Time("expires", expiry(certificate)).Msg("certificate loaded")
+}
