@@ -81,6 +81,14 @@ func TestProblemsOfNodes(t *testing.T) {
 		{Domain: "a", Expires: time.Now().Add(time.Hour)},
 		{Domain: "b", Expires: time.Now().Add(-time.Hour)},
 	}}, "there is no valid certificate for b")
+
+	noon := time.Date(2030, time.May, 1, 12, 0, 0, 0, time.UTC)
+	expectFindings(t, "failed orders", View{Certificates: []acme.Status{
+		{Domain: "a", Failure: "NXDOMAIN", NextAttempt: noon},
+		{Domain: "b", Failure: "timeout", NextAttempt: noon, Expires: time.Now().Add(time.Hour)},
+	}},
+		"there is no valid certificate for a: NXDOMAIN\nthe next attempt is at 2030-05-01T12:00:00Z",
+		"the renewal of the certificate for b has failed: timeout\nthe next attempt is at 2030-05-01T12:00:00Z")
 }
 
 func TestProblemsOfBackends(t *testing.T) {

@@ -126,3 +126,45 @@ func TestFailureIsPrintableAndBounded(t *testing.T) {
 		t.Errorf("got %d bytes that begin with %.50q, want about 2 kB that begin with %q", len(got), got, want)
 	}
 }
+
+func TestAllNodesReportAFailureUntilAnOrderSucceeds(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		authority := &issuer{isDown: true}
+		nodes := startNodes(t, newMemory(), authority)
+
+		time.Sleep(30 * time.Second)
+		wantNext := start.Add(10*time.Second + time.Minute) // the order, and the first pause
+		for i, node := range nodes {
+			if got := node.Statuses()[0]; got.Failure != "down" || !got.NextAttempt.Equal(wantNext) {
+				t.Errorf("node %d: got %+v, want the failure, and the next attempt at %v", i, got, wantNext)
+			}
+		}
+
+		authority.setDown(false)
+		time.Sleep(time.Minute)
+		for i, node := range nodes {
+			if got := node.Statuses()[0]; got.Failure != "" || !got.NextAttempt.IsZero() {
+				t.Errorf("node %d after a success: got %+v, want no failure", i, got)
+			}
+		}
+	})
+}
+
+// Otherwise, the pauses after the failures of each renewal would begin where those of the last one have ended.
+func TestSuccessResetsTheSchedule(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		authority := &issuer{isDown: true}
+		startNodes(t, newMemory(), authority)
+		time.Sleep(10 * time.Minute)
+		authority.setDown(false) // the attempt after 21 minutes succeeds
+		time.Sleep(12 * time.Minute)
+
+		authority.setDown(true)
+		time.Sleep(lifetime*2/3 + 2*time.Minute)
+
+		authority.expectOrders(t, 2) // the renewal, and another attempt a minute later
+	})
+}

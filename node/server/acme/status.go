@@ -11,6 +11,11 @@ import (
 type Status struct {
 	Domain  string    `json:"domain"`
 	Expires time.Time `json:"expires"` // the zero time if the domain has no certificate yet
+
+	// Failure says why the latest order has failed, on whichever node. It is empty if no certificate is due.
+	Failure string `json:"failure,omitempty"`
+	// NextAttempt is when a node orders again after the failure.
+	NextAttempt time.Time `json:"next_attempt,omitzero"`
 }
 
 // StatusOf returns the status of a certificate that was loaded from a file.
@@ -26,7 +31,15 @@ func StatusOf(certificate *tls.Certificate) Status {
 func (m *Manager) Statuses() []Status {
 	var all []Status
 	for _, d := range m.allDomains() {
-		all = append(all, Status{Domain: d.name, Expires: expiry(d.certificate.Load())})
+		certificate := d.certificate.Load()
+		status := Status{Domain: d.name, Expires: expiry(certificate)}
+
+		record := d.attempts.Load()
+		if record.Failure != "" && isDue(certificate) {
+			status.Failure = record.Failure
+			status.NextAttempt = record.Next.UTC()
+		}
+		all = append(all, status)
 	}
 	return all
 }
