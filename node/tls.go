@@ -2,7 +2,6 @@ package node
 
 import (
 	"crypto/tls"
-	"errors"
 	"fmt"
 
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
@@ -127,26 +126,27 @@ func (n *Node) newCertificateManager() (*acme.Manager, error) {
 		Log:          n.log,
 	}
 
-	// A single node can keep its certificates in a directory.
-	if acmeConfig.StorageDir != "" {
+	// A single node without Redis or cluster.secret_key keeps everything in a directory.
+	if n.shared.store == nil {
 		directory, key, err := acme.OpenDirectory(acmeConfig.StorageDir)
 		if err != nil {
 			return nil, check.Section("storage_dir", err)
 		}
 		opts.Values = directory
 		opts.Locks = directory
+		opts.Disk = directory
 		opts.Key = key
 		return acme.New(opts)
 	}
 
-	// Otherwise, the nodes share them in Redis, encrypted with the cluster key.
-	if n.shared.store == nil {
-		return nil, errors.New("both Redis and cluster.secret_key are required")
-	}
+	// Otherwise, the nodes share the certificates in Redis, and the directory has a copy. Both are encrypted.
 	values := redisclient.Values{Client: n.redis}
 	opts.Values = sealed.Store{Values: values, Keyring: &n.shared.keyring}
 	opts.Locks = values
 	opts.Key = cfg.Cluster.SecretKey[0]
+	if acmeConfig.StorageDir != "" {
+		opts.Disk = acme.NewEncryptedDirectory(acmeConfig.StorageDir, &n.shared.keyring)
+	}
 	return acme.New(opts)
 }
 

@@ -166,8 +166,8 @@ func TestInvalidServerSection(t *testing.T) {
 	expectErrors(t, "server: {max_in_flight: -1}",
 		"server.max_in_flight: must be between 1 and 1000000, or unlimited, got -1")
 
-	// TLS and the port for plain HTTP. ACME stores certificates in storage_dir, which suits only a single node, or else
-	// in Redis, which also takes cluster.secret_key.
+	// TLS and the port for plain HTTP. ACME stores certificates in Redis, which also takes cluster.secret_key. Only for
+	// a single node, storage_dir is enough.
 	expectErrors(t, "server: {tls: {cert_file: a}}",
 		`server.tls.cert_file: must be set together with tls.key_file, got "a" and ""`)
 	expectErrors(t, "server: {tls: {cert_file: /absent, key_file: /absent}}",
@@ -186,7 +186,7 @@ func TestInvalidServerSection(t *testing.T) {
 	expectErrors(t, `
 server: {tls: {acme: {domains: [a.example], storage_dir: /var/lib/gateway}}}
 cluster: {bind: "127.0.0.1:0", join: ["127.0.0.1:1"]}`,
-		"server.tls.acme.storage_dir: must be empty if cluster.join is set")
+		"server.tls.acme: needs redis.addrs", "server.tls.acme: needs cluster.secret_key")
 }
 
 func TestRoutesThatContradictEachOther(t *testing.T) {

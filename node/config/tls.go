@@ -33,7 +33,8 @@ type ACME struct {
 	DirectoryURL string `yaml:"directory_url" needs:"domains"`
 	// CAFile contains PEM certificates that verify the ACME server. By default, the system roots are used.
 	CAFile string `yaml:"ca_file" is:"file" needs:"domains"`
-	// StorageDir is where a single node keeps the certificates and the account key. If it is empty, Redis keeps them.
+	// StorageDir has an encrypted copy of the certificates in Redis. Without Redis or cluster.secret_key, it is where a
+	// single node keeps its certificates and the account key.
 	StorageDir string `yaml:"storage_dir" is:"file" needs:"domains"`
 }
 
@@ -70,12 +71,12 @@ func (c *Config) validateACME() error {
 		return nil
 	}
 
-	const path = "server.tls.acme"
-	if acme.StorageDir != "" {
-		joinsOthers := slices.ContainsFunc(c.Cluster.Join, func(addr string) bool { return addr != "" })
-		return check.If(joinsOthers,
-			path+".storage_dir", "must be empty if cluster.join is set, because nodes share certificates through Redis")
+	joinsOthers := slices.ContainsFunc(c.Cluster.Join, func(addr string) bool { return addr != "" })
+	if acme.StorageDir != "" && !joinsOthers {
+		return nil
 	}
+
+	const path = "server.tls.acme"
 	return errors.Join(
 		check.If(!c.Redis.Enabled(), path, "needs redis.addrs or redis.url, because Redis keeps the certificates for "+
 			"all nodes, or storage_dir on a single node"),

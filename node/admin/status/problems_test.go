@@ -89,6 +89,11 @@ func TestProblemsOfNodes(t *testing.T) {
 	}},
 		"there is no valid certificate for a: NXDOMAIN\nthe next attempt is at 2030-05-01T12:00:00Z",
 		"the renewal of the certificate for b has failed: timeout\nthe next attempt is at 2030-05-01T12:00:00Z")
+
+	expectFindings(t, "an unwritable directory is listed once", View{Self: "one", Certificates: []acme.Status{
+		{Domain: "a", StorageFailure: "permission denied", Expires: time.Now().Add(time.Hour)},
+		{Domain: "b", StorageFailure: "permission denied", Expires: time.Now().Add(time.Hour)},
+	}}, "node one cannot keep certificates in server.tls.acme.storage_dir: permission denied")
 }
 
 func TestProblemsOfBackends(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -25,9 +26,6 @@ type Directory struct {
 // OpenDirectory opens the store at path. It also returns the secret for [Options.Key], which is kept in a file there.
 // It creates the directory and the secret if they do not exist.
 func OpenDirectory(path string) (*Directory, secret.String, error) {
-	if err := os.MkdirAll(path, 0o700); err != nil {
-		return nil, "", err
-	}
 	d := &Directory{path: path}
 
 	key, err := d.Get(context.Background(), "account")
@@ -51,8 +49,11 @@ func (d *Directory) Get(_ context.Context, name string) ([]byte, error) {
 	return value, err
 }
 
-// Put stores a value. It replaces the file atomically, so that a crash leaves either the old or the new value.
+// Put stores a value. It replaces the file atomically, so that a crash or a concurrent writer leaves a complete value.
 func (d *Directory) Put(_ context.Context, name string, value []byte) error {
+	if err := os.MkdirAll(d.path, 0o700); err != nil {
+		return err
+	}
 	temp, err := os.CreateTemp(d.path, ".new-*")
 	if err != nil {
 		return err
@@ -89,4 +90,26 @@ func (d *Directory) Lock(_ context.Context, name string, duration time.Duration)
 func (d *Directory) Unlock(_ context.Context, name string) error {
 	d.locks.Delete(name)
 	return nil
+}
+
+// EncryptedDirectory is the [Options.Disk] of a node in a cluster. Several nodes can share one.
+type EncryptedDirectory struct{ sealed.Store }
+
+// NewEncryptedDirectory returns the store at path. The first write creates the directory.
+func NewEncryptedDirectory(path string, keyring *sealed.Keyring) EncryptedDirectory {
+	return EncryptedDirectory{sealed.Store{Values: &Directory{path: path}, Keyring: keyring}}
+}
+
+// Get is like [sealed.Store.Get]. It also accepts, and encrypts, a certificate from the time when the node ran alone.
+func (e EncryptedDirectory) Get(ctx context.Context, name string) ([]byte, error) {
+	value, err := e.Store.Get(ctx, name)
+	if !errors.Is(err, sealed.ErrUnreadable) {
+		return value, err
+	}
+
+	plain, _ := e.Values.Get(ctx, name) // after an error, it is no certificate
+	if decode(plain) == nil {
+		return nil, err
+	}
+	return plain, e.Put(ctx, name, plain)
 }

@@ -1,6 +1,9 @@
 package acme
 
 import (
+	"bytes"
+	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -28,6 +31,28 @@ func TestDirectoryKeepsItsKey(t *testing.T) {
 	if keyOf(t.TempDir()) == first {
 		t.Error("another directory has the same key")
 	}
+}
+
+// The nodes of the Compose stack share one volume.
+func TestConcurrentWritersLeaveCompleteValues(t *testing.T) {
+	t.Parallel()
+	const size = 4096
+	path := t.TempDir()
+
+	var nodes sync.WaitGroup
+	for _, letter := range []string{"a", "b", "c"} {
+		nodes.Go(func() {
+			directory := &Directory{path: path}
+			for range 20 {
+				putErr := directory.Put(t.Context(), domain, []byte(strings.Repeat(letter, size)))
+				got, getErr := directory.Get(t.Context(), domain)
+				if putErr != nil || getErr != nil || len(got) != size || bytes.Count(got, got[:1]) != size {
+					t.Errorf("got %d bytes and the errors %v and %v, want one complete value", len(got), putErr, getErr)
+				}
+			}
+		})
+	}
+	nodes.Wait()
 }
 
 func TestDirectoryLockExpires(t *testing.T) {

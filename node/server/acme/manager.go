@@ -3,7 +3,8 @@
 //
 // The nodes share certificates and challenges in Redis, encrypted with the cluster key. So one node orders a
 // certificate, and any node can answer the CA's challenges. Each node keeps its certificates in memory: it serves them
-// while Redis or the CA is down. A single node can use a [Directory] instead of Redis.
+// while Redis or the CA is down. With an [EncryptedDirectory], it does so even after a restart. A single node can use a
+// [Directory] instead of Redis.
 //
 // The package autocert of golang.org/x/crypto is not enough: with it, several nodes can renew a certificate at the same
 // time, and its errors do not say why a challenge failed.
@@ -48,6 +49,7 @@ const (
 type Manager struct {
 	options   Options
 	store     *store
+	disk      *store // nil without Options.Disk; has no locks
 	tokens    *tokens
 	authority atomic.Pointer[authority] // replaced by UseKey
 
@@ -68,6 +70,7 @@ type domainState struct {
 	name        string
 	certificate atomic.Pointer[tls.Certificate] // nil until there is one
 	attempts    atomic.Pointer[attempts]        // never nil
+	diskFailure atomic.Pointer[string]          // why the last sync with the disk has failed; nil if it has not
 }
 
 func newDomainState(name string) *domainState {
@@ -96,6 +99,10 @@ type Options struct {
 	Key    secret.String // the cluster key, or the key from [OpenDirectory]
 	Log    zerolog.Logger
 
+	// Disk is storage_dir, or nil. It keeps a copy of the certificates and the attempts, and its errors appear in
+	// [Manager.Statuses]. For a node without Redis, it is the same as Values.
+	Disk sealed.Values
+
 	// HasHTTPPort selects the http-01 challenge, see [Manager.HTTPChallenge]. Otherwise, tls-alpn-01 is used.
 	HasHTTPPort bool
 	// Dial connects to port 80 or 443 of a domain for the self-check. The default is a [net.Dialer].
@@ -108,6 +115,9 @@ func New(opts Options) (*Manager, error) {
 		options:        opts,
 		store:          &store{values: opts.Values, locks: opts.Locks, authority: opts.DirectoryURL},
 		domainsChanged: make(chan struct{}, 1),
+	}
+	if opts.Disk != nil {
+		m.disk = &store{values: opts.Disk, authority: opts.DirectoryURL}
 	}
 	m.SetDomains(opts.Domains)
 	m.tokens = newTokens(m.store)
@@ -196,7 +206,7 @@ func (m *Manager) Challenge(hello *tls.ClientHelloInfo) (*tls.Certificate, error
 	return m.authority.Load().answerTLS(hello)
 }
 
-// Load reads the certificates that other nodes have ordered, for at most a second. Call it before the first request.
+// Load reads the certificates from the disk, and from Redis for at most a second. Call it before the first request.
 func (m *Manager) Load() {
 	ctx, cancel := context.WithTimeout(context.Background(), loadTimeout)
 	defer cancel()

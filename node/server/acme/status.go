@@ -16,6 +16,8 @@ type Status struct {
 	Failure string `json:"failure,omitempty"`
 	// NextAttempt is when a node orders again after the failure.
 	NextAttempt time.Time `json:"next_attempt,omitzero"`
+	// StorageFailure says why this node cannot keep the certificate in storage_dir.
+	StorageFailure string `json:"storage_failure,omitempty"`
 }
 
 // StatusOf returns the status of a certificate that was loaded from a file.
@@ -38,6 +40,9 @@ func (m *Manager) Statuses() []Status {
 		if record.Failure != "" && isDue(certificate) {
 			status.Failure = record.Failure
 			status.NextAttempt = record.Next.UTC()
+		}
+		if failure := d.diskFailure.Load(); failure != nil {
+			status.StorageFailure = *failure
 		}
 		all = append(all, status)
 	}

@@ -31,6 +31,7 @@ type store struct {
 func (s *store) fullName(name string) string { return name + " " + s.authority }
 
 // get returns the value with this name. It returns nil if there is none, or if none of the cluster keys can decrypt it.
+// It returns both the value and an error if it could read the value, but not encrypt it with the current key.
 func (s *store) get(ctx context.Context, name string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
@@ -40,7 +41,7 @@ func (s *store) get(ctx context.Context, name string) ([]byte, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the certificate store: %w", err)
+		return value, fmt.Errorf("cannot use the certificate store: %w", err)
 	}
 	return value, nil
 }

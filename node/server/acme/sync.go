@@ -6,11 +6,33 @@ import (
 	"encoding/json"
 )
 
-// syncWithStore compares what this node knows about the domain with the store, and replaces the older by the newer. So
-// it both picks up another node's renewal, and restores what Redis has lost. It returns false if the store cannot be
-// read or written.
+// syncWithStore compares what this node knows about the domain with the store and the disk, and replaces the older by
+// the newer. So it both picks up another node's renewal, and restores what Redis has lost. It returns false if the
+// store cannot be read or written. The disk does not affect the result.
 func (m *Manager) syncWithStore(ctx context.Context, d *domainState) bool {
-	return m.syncWith(ctx, m.store, d) == nil
+	m.syncWithDisk(ctx, d) // first, so that an empty Redis gets the copy at once
+	err := m.syncWith(ctx, m.store, d)
+	m.syncWithDisk(ctx, d) // again, so that a new certificate is copied at once
+	return err == nil
+}
+
+// syncWithDisk needs no lock, even if several nodes share the directory. Files are replaced atomically, and if an older
+// value overwrites a newer one, the next sync repairs it.
+func (m *Manager) syncWithDisk(ctx context.Context, d *domainState) {
+	if m.disk == nil {
+		return
+	}
+
+	err := m.syncWith(ctx, m.disk, d)
+	if err == nil {
+		d.diskFailure.Store(nil)
+		return
+	}
+
+	previous := d.diskFailure.Swap(new(err.Error()))
+	if previous == nil {
+		m.options.Log.Error().Err(err).Str("domain", d.name).Msg("cannot use server.tls.acme.storage_dir")
+	}
 }
 
 func (m *Manager) syncWith(ctx context.Context, s *store, d *domainState) error {
@@ -22,7 +44,7 @@ func (m *Manager) syncWith(ctx context.Context, s *store, d *domainState) error 
 
 func (m *Manager) syncCertificate(ctx context.Context, s *store, d *domainState) error {
 	text, err := s.get(ctx, d.name)
-	if err != nil {
+	if text == nil && err != nil {
 		return err
 	}
 	stored := decode(text)
@@ -38,7 +60,7 @@ func (m *Manager) syncCertificate(ctx context.Context, s *store, d *domainState)
 		}
 		return s.put(ctx, d.name, text)
 	}
-	return nil
+	return err
 }
 
 func syncAttempts(ctx context.Context, s *store, d *domainState) error {

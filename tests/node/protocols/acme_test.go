@@ -316,6 +316,76 @@ func TestACMEWithStorageDir(t *testing.T) {
 	}
 }
 
+// Otherwise, Redis would be a single point of failure.
+func TestClusterRestartsWithItsCertificateWhileRedisIsDown(t *testing.T) {
+	t.Parallel()
+	redis := harness.StartRedis(t)
+	config := harness.Config{Redis: redis.Addr, Bind: "127.0.0.1:0"}.WithFreePorts(t)
+	addr := testutil.Loopback(config.Port)
+	authority := startACMEServer(t, func() error { return checkTLSChallenge(addr) })
+	withDirectory := func(dir string) string {
+		return strings.Replace(authority.serverKeys(), "email:", fmt.Sprintf("storage_dir: %q, email:", dir), 1)
+	}
+
+	config.Server = withDirectory(t.TempDir())
+	first := harness.StartWithDomainsAt(t, config.YAML(), addr)
+	authority.expectCertificate(t, first)
+	authority.Close()
+
+	// The second node gets the certificate from Redis, and has a directory of its own.
+	secondConfig := harness.Config{
+		Redis:  redis.Addr,
+		Bind:   "127.0.0.1:0",
+		Join:   first.Cluster().Own().Address,
+		Server: withDirectory(t.TempDir()),
+	}
+	second := harness.Start(t, secondConfig.YAML())
+	authority.expectCertificate(t, second)
+
+	first.Stop()
+	second.Stop()
+	redis.Stop()
+	secondConfig.Join = ""
+	authority.expectCertificate(t, harness.Start(t, secondConfig.YAML()))
+}
+
+func TestReloadAddsAndRemovesDomains(t *testing.T) {
+	t.Parallel()
+	config := harness.Config{Redis: harness.StartRedis(t).Addr}.WithFreePorts(t)
+	addr := testutil.Loopback(config.Port)
+	authority := startACMEServer(t, func() error { return checkTLSChallenge(addr) })
+	config.Server = strings.Replace(authority.serverKeys(), domain, "old.example.com", 1)
+	node := harness.StartWithDomainsAt(t, config.YAML(), addr)
+	nodetest.WaitForLog(t, node, "cannot get a certificate", "old.example.com") // the authority checks another domain
+
+	config.Server = authority.serverKeys()
+	nodetest.Reload(t, node, config.YAML())
+
+	authority.expectCertificate(t, node)
+	if status := harness.Run(t, nil, "status", "--admin", node.Admin); strings.Contains(status.Stdout, "old.example") {
+		t.Errorf("the status still names the removed domain:\n%s", status.Stdout)
+	}
+}
+
+func TestStatusOfEachNodeExplainsAFailedOrder(t *testing.T) {
+	t.Parallel()
+	config := harness.Config{Redis: harness.StartRedis(t).Addr}.WithFreePorts(t)
+	authority := startACMEServer(t, func() error { return errors.New("DNS problem: NXDOMAIN") })
+	config.Server = authority.serverKeys()
+	first := harness.StartWithDomainsAt(t, config.YAML(), testutil.Loopback(config.Port))
+	nodetest.WaitForLog(t, first, "cannot get a certificate")
+	secondConfig := harness.Config{Redis: config.Redis, Server: config.Server}
+	second := harness.StartWithDomainsAt(t, secondConfig.YAML(), first.Addr)
+
+	want := regexp.MustCompile(`no valid certificate for api.example.com: .*DNS problem: NXDOMAIN\n` +
+		` +the next attempt is at \d{4}-\d\d-\d\dT`)
+	for _, node := range []*harness.Node{first, second} {
+		testutil.Eventually(t, "the status matches "+want.String(), func() bool {
+			return want.MatchString(harness.Run(t, nil, "status", "--admin", node.Admin).Stdout)
+		})
+	}
+}
+
 // serverKeys returns the server section of a node that gets its certificate from s. The timeouts leave time for a
 // handshake on a busy machine.
 func (s *acmeServer) serverKeys() string {
