@@ -42,7 +42,11 @@ func newTestAuthority(t *testing.T, dial dns.DialFunc, handle http.HandlerFunc) 
 		w.Header().Set("Replay-Nonce", "nonce")
 		switch r.URL.Path {
 		case "/directory":
-			fmt.Fprint(w, `{"newNonce": "https://ca/nonce", "newAccount": "https://ca/new", "newOrder": "https://ca/o"}`)
+			fmt.Fprint(w, `{
+				"newNonce": "https://ca/nonce",
+				"newAccount": "https://ca/account",
+				"newOrder": "https://ca/order"
+			}`)
 		case "/nonce":
 		default:
 			handle(w, r)

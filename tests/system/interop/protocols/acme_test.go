@@ -218,6 +218,11 @@ func TestCertificatesFromACME(t *testing.T) {
 	t.Parallel()
 	c := startACMECluster(t, acmeOptions{lifetime: 24 * time.Hour}) // no renewal during the test
 	first := c.waitForSerial(t, "")
+	for _, node := range c.nodes {
+		if line := node.Log.Line("cannot get a certificate"); line != "" {
+			t.Errorf("a validation has failed: %s", line)
+		}
+	}
 
 	// Health checks name no domain, and their handshake must succeed too.
 	conn, err := tls.Dial("tcp", c.nodes[0].Addr, &tls.Config{InsecureSkipVerify: true})
