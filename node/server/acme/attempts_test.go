@@ -168,3 +168,43 @@ func TestSuccessResetsTheSchedule(t *testing.T) {
 		authority.expectOrders(t, 2) // the renewal, and another attempt a minute later
 	})
 }
+
+// A node can get the lock just after another node's attempt, of which it knows nothing yet.
+func TestScheduleIsCheckedAgainUnderTheLock(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		authority := &issuer{isDown: true}
+		shared := newMemory()
+		late, err := New(Options{Domains: []string{domain}, Values: shared, Locks: shared, Key: "key"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		late.order = authority.order
+		startNodes(t, shared, authority)
+		time.Sleep(30 * time.Second)
+
+		late.renew(t.Context(), late.byName[domain])
+
+		authority.expectOrders(t, 1)
+	})
+}
+
+// A node of an older release stores a certificate, but no attempts.
+func TestFailureIsNotReportedOnceThereIsACertificate(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		node := startNodes(t, newMemory(), &issuer{isDown: true})[0]
+		time.Sleep(30 * time.Second)
+
+		certificate, _ := (&issuer{}).order(t.Context(), domain)
+		text, _ := encode(certificate)
+		if err := node.store.put(t.Context(), domain, text); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(checkInterval)
+
+		if got := node.Statuses()[0]; got.Failure != "" {
+			t.Errorf("got %+v, want no failure", got)
+		}
+	})
+}

@@ -281,3 +281,17 @@ func TestFailingDomainDoesNotDelayRenewals(t *testing.T) {
 		expectSerial(t, nodes, 2)
 	})
 }
+
+func TestStoppingNodeStoresTheCertificateThatItHasReceived(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		authority := &issuer{}
+		shared := newMemory()
+		_, stop := startNode(t, Options{Domains: []string{domain}, Values: shared, Locks: shared}, authority.order)
+
+		time.Sleep(5 * time.Second) // half of the order
+		stop()
+
+		expectSerial(t, startNodes(t, shared, authority), 1)
+	})
+}

@@ -25,7 +25,11 @@ func (m *memory) Get(_ context.Context, name string) ([]byte, error) {
 	return m.values[name], m.err
 }
 
-func (m *memory) Put(_ context.Context, name string, value []byte) error {
+func (m *memory) Put(ctx context.Context, name string, value []byte) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.values[name] = value
