@@ -92,24 +92,8 @@ func (d *Directory) Unlock(_ context.Context, name string) error {
 	return nil
 }
 
-// EncryptedDirectory is the [Options.Disk] of a node in a cluster. Several nodes can share one.
-type EncryptedDirectory struct{ sealed.Store }
-
-// NewEncryptedDirectory returns the store at path. The first write creates the directory.
-func NewEncryptedDirectory(path string, keyring *sealed.Keyring) EncryptedDirectory {
-	return EncryptedDirectory{sealed.Store{Values: &Directory{path: path}, Keyring: keyring}}
-}
-
-// Get is like [sealed.Store.Get]. It also accepts, and encrypts, a certificate from the time when the node ran alone.
-func (e EncryptedDirectory) Get(ctx context.Context, name string) ([]byte, error) {
-	value, err := e.Store.Get(ctx, name)
-	if !errors.Is(err, sealed.ErrUnreadable) {
-		return value, err
-	}
-
-	plain, _ := e.Values.Get(ctx, name) // after an error, it is no certificate
-	if decode(plain) == nil {
-		return nil, err
-	}
-	return plain, e.Put(ctx, name, plain)
+// NewEncryptedDirectory returns the [Options.Disk] of a node in a cluster. Several nodes can share the directory, which
+// the first write creates. A file that no cluster key decrypts is never used.
+func NewEncryptedDirectory(path string, keyring *sealed.Keyring) sealed.Store {
+	return sealed.Store{Values: &Directory{path: path}, Keyring: keyring}
 }

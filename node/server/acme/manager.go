@@ -3,7 +3,7 @@
 //
 // The nodes share certificates and challenges in Redis, encrypted with the cluster key. So one node orders a
 // certificate, and any node can answer the CA's challenges. Each node keeps its certificates in memory: it serves them
-// while Redis or the CA is down. With an [EncryptedDirectory], it does so even after a restart. A single node can use a
+// while Redis or the CA is down. With [NewEncryptedDirectory], it does so even after a restart. A single node can use a
 // [Directory] instead of Redis.
 //
 // The package autocert of golang.org/x/crypto is not enough: with it, several nodes can renew a certificate at the same

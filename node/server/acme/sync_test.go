@@ -167,16 +167,21 @@ func TestCopyFollowsAKeyRotation(t *testing.T) {
 	})
 }
 
-func TestCertificateOfASingleNodeIsKeptAndEncrypted(t *testing.T) {
+// Otherwise, whoever can write to the directory could make all nodes serve a certificate, without the cluster key.
+func TestUnencryptedCertificateIsIgnoredAndReplaced(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		plain := &Directory{path: dir}
-		_, stop := startNode(t, Options{Domains: []string{domain}, Values: plain, Locks: plain}, (&issuer{}).order)
+		singleNode := Options{Domains: []string{domain}, Values: plain, Locks: plain}
+		_, stop := startNode(t, singleNode, (&issuer{orders: 100}).order)
 		time.Sleep(time.Minute)
 		stop()
 
-		expectSerialWithoutRedis(t, NewEncryptedDirectory(dir, newKeyring(t, "key")), 1)
+		disk := NewEncryptedDirectory(dir, newKeyring(t, "key"))
+		runForAMinute(t, newMemory(), disk, &issuer{})
+
+		expectSerialWithoutRedis(t, disk, 1) // the single node's has the number 101
 		expectEncrypted(t, dir)
 	})
 }
