@@ -7,6 +7,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
+	"fmt"
 	"math/big"
 	"time"
 )
@@ -16,6 +17,20 @@ const maxRemaining = 30 * 24 * time.Hour
 
 // selfSignedLifetime is how long the placeholder from newSelfSigned is valid.
 const selfSignedLifetime = 10 * 365 * 24 * time.Hour
+
+// maxClockSkew is how far ahead the NotBefore of a certificate can be. It covers a clock in the wrong time zone.
+const maxClockSkew = 24 * time.Hour
+
+// checkUsable returns an error if a node must not serve the certificate for the domain. A certificate from the future
+// would stay for good, because no renewal is newer.
+func checkUsable(certificate *tls.Certificate, domain string) error {
+	leaf := certificate.Leaf
+	if time.Until(leaf.NotBefore) > maxClockSkew {
+		notBefore := leaf.NotBefore.Format(time.RFC3339)
+		return fmt.Errorf("the certificate is not valid before %s; check the clock of the node", notBefore)
+	}
+	return leaf.VerifyHostname(domain)
+}
 
 // isDue reports whether it is time to order a certificate. That is the case if there is none, or if it expires within a
 // third of its lifetime or within maxRemaining, whichever is shorter.

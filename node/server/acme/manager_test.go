@@ -55,6 +55,11 @@ func (i *issuer) order(_ context.Context, domain string) (*tls.Certificate, erro
 		return nil, errors.New("down")
 	}
 
+	return issue(domain, serial, time.Now())
+}
+
+// issue returns a certificate that is valid from notBefore.
+func issue(domain string, serial int64, notBefore time.Time) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
@@ -62,8 +67,8 @@ func (i *issuer) order(_ context.Context, domain string) (*tls.Certificate, erro
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(serial),
 		DNSNames:     []string{domain},
-		NotBefore:    time.Now(),
-		NotAfter:     time.Now().Add(lifetime),
+		NotBefore:    notBefore,
+		NotAfter:     notBefore.Add(lifetime),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {

@@ -48,6 +48,9 @@ func (m *Manager) syncCertificate(ctx context.Context, s *store, d *domainState)
 		return err
 	}
 	stored := decode(text)
+	if stored != nil && checkUsable(stored, d.name) != nil {
+		stored = nil
+	}
 	own := d.certificate.Load()
 
 	switch {

@@ -231,3 +231,51 @@ func TestUnusableDirectoryIsReportedUntilItIsRepaired(t *testing.T) {
 		}
 	})
 }
+
+// The certificate with the latest NotBefore wins, so no renewal would replace one from the future.
+func TestOnlyAUsableCertificateIsTakenFromTheStore(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name    string
+		domain  string
+		validIn time.Duration
+
+		wantSerial int64
+	}{
+		{
+			name:       "the node's clock is an hour behind",
+			domain:     domain,
+			validIn:    time.Hour,
+			wantSerial: 100,
+		},
+		{
+			name:       "valid from next year",
+			domain:     domain,
+			validIn:    365 * 24 * time.Hour,
+			wantSerial: 1,
+		},
+		{
+			name:       "for another domain",
+			domain:     secondDomain,
+			wantSerial: 1,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				shared := newMemory()
+				nodes := startNodes(t, shared, &issuer{})
+				time.Sleep(time.Minute + time.Second) // between two checks
+
+				certificate, _ := issue(test.domain, 100, time.Now().Add(test.validIn))
+				text, _ := encode(certificate)
+				if err := nodes[0].store.put(t.Context(), domain, text); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(time.Minute)
+
+				expectSerial(t, nodes, test.wantSerial)
+			})
+		})
+	}
+}
