@@ -10,16 +10,21 @@ import (
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
-// maxPause is the longest pause between two attempts.
-const maxPause = 20 * time.Minute
+const (
+	// maxPause is the longest pause in the schedule of failed attempts.
+	maxPause = 20 * time.Minute
+	// longPause follows a certificate that was issued in vain. Let's Encrypt issues five a week for the same name.
+	longPause = 48 * time.Hour
+)
 
 // attempts records the unsuccessful orders for a domain. The nodes share it in the store, so that they follow one
 // schedule, and all can report the failure. Only the node with the domain's lock makes a new version.
 type attempts struct {
-	Version uint      `json:"version"` // increases with each change; the highest wins
-	Count   uint      `json:"count"`   // since the last success
-	Next    time.Time `json:"next"`    // no node orders earlier
-	Failure string    `json:"failure"` // why the latest one has failed; printable and bounded
+	Version uint          `json:"version"` // increases with each change; the highest wins
+	Count   uint          `json:"count"`   // since the last success
+	Pause   time.Duration `json:"pause"`   // from the latest change until Next
+	Next    time.Time     `json:"next"`    // no node orders earlier
+	Failure string        `json:"failure"` // why the latest one has failed; printable and bounded
 }
 
 // attemptsName returns the name of a domain's attempts in the store.
@@ -33,15 +38,15 @@ func decodeAttempts(text []byte) attempts {
 	}
 
 	// A node whose clock is far ahead must not keep the others from renewing.
-	if time.Until(a.Next) > maxPause {
+	if time.Until(a.Next) > a.Pause+maxPause {
 		a.Next = time.Now().Add(maxPause)
 	}
 	return a
 }
 
-// pause returns how long to wait after the latest attempt. Let's Encrypt allows five failures per hour, so any five
-// pauses in a row add up to more than an hour.
-func (a attempts) pause() time.Duration {
+// scheduledPause returns how long to wait after the latest attempt. Let's Encrypt allows five failures per hour, so any
+// five pauses in a row add up to more than an hour.
+func (a attempts) scheduledPause() time.Duration {
 	switch a.Count {
 	case 1:
 		return time.Minute
@@ -58,18 +63,20 @@ func (a attempts) pause() time.Duration {
 func (a attempts) begun() attempts {
 	a.Version++
 	a.Count++
-	a.Next = time.Now().Add(a.pause())
+	a.Pause = a.scheduledPause()
+	a.Next = time.Now().Add(a.Pause)
 	return a
 }
 
 // failed returns the record after the latest attempt has failed. The text of err can come from the CA, which in turn
 // quotes whatever server the domain leads to.
-func (a attempts) failed(err error) attempts {
+func (a attempts) failed(err error, minPause time.Duration) attempts {
 	text := secret.InError(certfile.WithAdvice(err, "server.tls.acme.ca_file").Error())
 	oneLine := strings.Join(strings.Fields(text), " ")
 
 	a.Version++
-	a.Next = time.Now().Add(a.pause())
+	a.Pause = max(a.scheduledPause(), minPause)
+	a.Next = time.Now().Add(a.Pause)
 	a.Failure = telemetry.Sanitize(oneLine)
 	return a
 }

@@ -76,35 +76,69 @@ func TestInterruptedAttemptsCountAfterARestart(t *testing.T) {
 	})
 }
 
-// To a node whose clock is far ahead, each new certificate looks expired.
-func TestCertificateThatIsDueAtOnceCountsAsAFailure(t *testing.T) {
+// Let's Encrypt issues five certificates a week for the same name.
+func TestUselessCertificateIsOrderedAgainOnlyAfterDays(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		expired, err := (&issuer{}).order(t.Context(), domain)
-		if err != nil {
-			t.Fatal(err)
-		}
-		time.Sleep(lifetime)
-		shared := newMemory()
-		var attempts []time.Time
-		order := func(context.Context, string) (*tls.Certificate, error) {
-			attempts = append(attempts, time.Now())
-			return expired, nil
-		}
+	const year = 365 * 24 * time.Hour
+	tests := []struct {
+		name    string
+		domain  string
+		validIn time.Duration
 
-		_, stop := startNode(t, Options{Domains: []string{domain}, Values: shared, Locks: shared}, order)
-		time.Sleep(90 * time.Minute)
-		stop()
+		wantServed bool
+	}{
+		{
+			name:       "the node's clock is ahead",
+			domain:     domain,
+			validIn:    -year,
+			wantServed: true,
+		},
+		{
+			name:    "the node's clock is behind",
+			domain:  domain,
+			validIn: year,
+		},
+		{
+			name:   "the certificate is for another domain",
+			domain: secondDomain,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				shared := newMemory()
+				orders := 0
+				order := func(context.Context, string) (*tls.Certificate, error) {
+					orders++
+					return issue(test.domain, 1, time.Now().Add(test.validIn))
+				}
 
-		expectSchedule(t, attempts)
-	})
+				// The node runs for half an hour each day, so the pause must also survive restarts.
+				for day := range 7 {
+					node, stop := startNode(t, Options{Domains: []string{domain}, Values: shared, Locks: shared}, order)
+					time.Sleep(30 * time.Minute)
+					stop()
+
+					if isServed := node.Certificate(domain) != nil; isServed != test.wantServed {
+						t.Errorf("day %d: the certificate is served: %t, want %t", day, isServed, test.wantServed)
+					}
+					time.Sleep(23*time.Hour + 30*time.Minute)
+				}
+
+				if want := 4; orders != want { // on the days 0, 2, 4 and 6
+					t.Errorf("got %d orders in a week, want %d", orders, want)
+				}
+			})
+		})
+	}
 }
 
 func TestNodeWithAWrongClockDelaysOthersOnlyByOnePause(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		shared := newMemory()
-		nextYear, _ := json.Marshal(attempts{Version: 1, Count: 1, Next: time.Now().AddDate(1, 0, 0)})
+		record := attempts{Version: 1, Count: 1, Pause: longPause, Next: time.Now().AddDate(1, 0, 0)}
+		nextYear, _ := json.Marshal(record)
 		if err := (&store{values: shared}).put(t.Context(), attemptsName(domain), nextYear); err != nil {
 			t.Fatal(err)
 		}
@@ -120,7 +154,7 @@ func TestFailureIsPrintableAndBounded(t *testing.T) {
 	t.Parallel()
 	fromCA := errors.New("first line\n\tsecond line \x1b[2J" + strings.Repeat("x", 1<<20))
 
-	got := attempts{}.failed(fromCA).Failure
+	got := attempts{}.failed(fromCA, 0).Failure
 
 	if want := "first line second line \uFFFD[2Jxxx"; !strings.HasPrefix(got, want) || len(got) > 2100 {
 		t.Errorf("got %d bytes that begin with %.50q, want about 2 kB that begin with %q", len(got), got, want)

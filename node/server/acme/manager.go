@@ -293,23 +293,35 @@ func (m *Manager) renew(ctx context.Context, d *domainState) {
 		return // this node is stopping, or the domain was removed
 	}
 
+	var minPause time.Duration
 	if err == nil {
 		m.options.Log.Info().Str("domain", d.name).Msg("certificate ordered")
-		m.install(d, certificate)
-		if isDue(certificate) { // without a pause, the nodes would order in a loop
-			err = errors.New("the new certificate is already due for renewal; check the clock of the node")
-		}
+		err = m.installOrdered(d, certificate)
+		minPause = longPause // after an error here, the next certificate would be no better
 	}
 
 	result := record.succeeded()
 	if err != nil {
-		result = record.failed(err)
+		result = record.failed(err, minPause)
 		m.options.Log.Error().
 			Str("error", result.Failure).
 			Str("domain", d.name).
-			Stringer("retry_in", result.pause()).
+			Stringer("retry_in", result.Pause).
 			Msg("cannot get a certificate")
 	}
 	d.attempts.Store(&result)
 	m.syncWithStore(context.WithoutCancel(ctx), d) // a node that is stopping must not lose the certificate
+}
+
+// installOrdered serves a new certificate if it is usable. It returns an error if the domain still needs another one.
+func (m *Manager) installOrdered(d *domainState, certificate *tls.Certificate) error {
+	if err := checkUsable(certificate, d.name); err != nil {
+		return err
+	}
+
+	m.install(d, certificate)
+	if isDue(certificate) {
+		return errors.New("the new certificate is already due for renewal; check the clock of the node")
+	}
+	return nil
 }
