@@ -14,14 +14,17 @@ const (
 	// maxPause is the longest pause in the schedule of failed attempts.
 	maxPause = 20 * time.Minute
 	// longPause follows a certificate that was issued in vain. Let's Encrypt issues five a week for the same name.
+	// It also bounds the CA's Retry-After.
 	longPause = 48 * time.Hour
+	// failureWindow is how long after the end of a pause the failures still count. Let's Encrypt counts them per hour.
+	failureWindow = time.Hour
 )
 
 // attempts records the unsuccessful orders for a domain. The nodes share it in the store, so that they follow one
 // schedule, and all can report the failure. Only the node with the domain's lock makes a new version.
 type attempts struct {
 	Version uint          `json:"version"` // increases with each change; the highest wins
-	Count   uint          `json:"count"`   // since the last success
+	Count   uint          `json:"count"`   // since the last success, or the last gap of failureWindow
 	Pause   time.Duration `json:"pause"`   // from the latest change until Next
 	Next    time.Time     `json:"next"`    // no node orders earlier
 	Failure string        `json:"failure"` // why the latest one has failed; printable and bounded
@@ -61,6 +64,10 @@ func (a attempts) scheduledPause() time.Duration {
 // begun returns the record with one more attempt. An attempt counts before its result is known, because its node may
 // stop while the CA validates.
 func (a attempts) begun() attempts {
+	if time.Since(a.Next) > failureWindow {
+		a = attempts{Version: a.Version}
+	}
+
 	a.Version++
 	a.Count++
 	a.Pause = a.scheduledPause()

@@ -5,6 +5,8 @@ import (
 	"crypto/tls"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -241,4 +243,59 @@ func TestFailureIsNotReportedOnceThereIsACertificate(t *testing.T) {
 			t.Errorf("got %+v, want no failure", got)
 		}
 	})
+}
+
+func TestOldFailuresDoNotLengthenThePauses(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		shared := newMemory()
+		options := Options{Domains: []string{domainWithoutDNS}, Values: shared, Locks: shared}
+		_, stop := startNode(t, options, (&issuer{}).order)
+		time.Sleep(30 * time.Minute)
+		stop()
+		time.Sleep(2 * time.Hour)
+
+		authority := &issuer{}
+		startNode(t, options, authority.order)
+		time.Sleep(90 * time.Minute)
+
+		expectSchedule(t, authority.failureTimes())
+	})
+}
+
+func TestNextAttemptFollowsRetryAfter(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name       string
+		retryAfter string
+		wantPause  time.Duration
+	}{
+		{"missing", "", time.Minute},
+		{"shorter than the schedule", "5", time.Minute},
+		{"three hours", "10800", 3 * time.Hour},
+		{"a year", "31536000", 48 * time.Hour},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				client := newTestAuthority(t, nil, func(w http.ResponseWriter, _ *http.Request) {
+					w.Header().Set("Retry-After", test.retryAfter)
+					w.WriteHeader(http.StatusTooManyRequests)
+					fmt.Fprint(w, `{"type": "urn:ietf:params:acme:error:rateLimited"}`)
+				})
+				shared := newMemory()
+				options := Options{Domains: []string{domain}, Values: shared, Locks: shared}
+
+				first, _ := startNode(t, options, client.order)
+				synctest.Wait()
+				second, _ := startNode(t, options, client.order)
+
+				for i, node := range []*Manager{first, second} {
+					if got := time.Until(node.Statuses()[0].NextAttempt); got != test.wantPause {
+						t.Errorf("node %d: got the next attempt in %v, want %v", i, got, test.wantPause)
+					}
+				}
+			})
+		})
+	}
 }

@@ -98,6 +98,17 @@ func retryBackoff(n int, _ *http.Request, resp *http.Response) time.Duration {
 	return time.Duration(n) * time.Second
 }
 
+// retryAfter returns the Retry-After of the CA's rate limit, up to longPause. It returns 0 for other errors.
+func retryAfter(err error) time.Duration {
+	problem, isFromCA := errors.AsType[*acme.Error](err)
+	if !isFromCA {
+		return 0
+	}
+
+	pause, _ := acme.RateLimit(problem)
+	return min(pause, longPause)
+}
+
 // order obtains a new certificate for the domain from the certificate authority. This takes seconds, sometimes minutes.
 func (a *authority) order(ctx context.Context, domain string) (*tls.Certificate, error) {
 	// Register the account, unless it already exists.

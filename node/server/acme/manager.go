@@ -293,7 +293,7 @@ func (m *Manager) renew(ctx context.Context, d *domainState) {
 		return // this node is stopping, or the domain was removed
 	}
 
-	var minPause time.Duration
+	minPause := retryAfter(err)
 	if err == nil {
 		m.options.Log.Info().Str("domain", d.name).Msg("certificate ordered")
 		err = m.installOrdered(d, certificate)
