@@ -61,6 +61,9 @@ func (a attempts) scheduledPause() time.Duration {
 	return maxPause
 }
 
+// isPauseOver reports whether a node may order again.
+func (a attempts) isPauseOver() bool { return !time.Now().Before(a.Next) }
+
 // begun returns the record with one more attempt. An attempt counts before its result is known, because its node may
 // stop while the CA validates.
 func (a attempts) begun() attempts {

@@ -219,7 +219,9 @@ func TestScheduleIsCheckedAgainUnderTheLock(t *testing.T) {
 		startNodes(t, shared, authority)
 		time.Sleep(30 * time.Second)
 
-		late.renew(t.Context(), late.byName[domain])
+		if err := late.renew(t.Context(), late.byName[domain]); err != nil {
+			t.Fatal(err)
+		}
 
 		authority.expectOrders(t, 1)
 	})

@@ -67,10 +67,11 @@ type Manager struct {
 
 // domainState is what a node knows about a domain. Only one goroutine changes it.
 type domainState struct {
-	name        string
-	certificate atomic.Pointer[tls.Certificate] // nil until there is one
-	attempts    atomic.Pointer[attempts]        // never nil
-	diskFailure atomic.Pointer[string]          // why the last sync with the disk has failed; nil if it has not
+	name         string
+	certificate  atomic.Pointer[tls.Certificate] // nil until there is one
+	attempts     atomic.Pointer[attempts]        // never nil
+	diskFailure  lastFailure                     // of the last sync with the disk
+	storeFailure lastFailure                     // of the store in the last check
 }
 
 func newDomainState(name string) *domainState {
@@ -81,7 +82,15 @@ func newDomainState(name string) *domainState {
 
 // shouldOrder reports whether a certificate is due, and the pause after the last attempt is over.
 func (d *domainState) shouldOrder() bool {
-	return isDue(d.certificate.Load()) && !time.Now().Before(d.attempts.Load().Next)
+	return isDue(d.certificate.Load()) && d.attempts.Load().isPauseOver()
+}
+
+// checkInterval returns the time between two checks of the domain.
+func (d *domainState) checkInterval() time.Duration {
+	if d.certificate.Load() == nil {
+		return firstCheckInterval
+	}
+	return checkInterval
 }
 
 // Options configure a [Manager].
@@ -212,7 +221,7 @@ func (m *Manager) Load() {
 	defer cancel()
 
 	for _, d := range m.allDomains() {
-		m.syncWithStore(ctx, d)
+		_ = m.syncWithStore(ctx, d) // Run tries again, and reports the error
 	}
 }
 
@@ -254,43 +263,43 @@ func (m *Manager) keepCertificate(ctx context.Context, d *domainState) {
 	}
 
 	for ctx.Err() == nil {
-		isSynced := m.syncWithStore(ctx, d)
-		if isSynced && d.shouldOrder() {
-			m.renew(ctx, d)
+		err := m.syncWithStore(ctx, d)
+		if err == nil && d.shouldOrder() {
+			err = m.renew(ctx, d)
+		}
+		if ctx.Err() == nil && d.storeFailure.set(err) {
+			m.options.Log.Error().Err(err).Str("domain", d.name).Msg("certificate store failed, orders are suspended")
 		}
 
-		interval := checkInterval
-		if d.certificate.Load() == nil {
-			interval = firstCheckInterval
-		}
-		deadline.Sleep(ctx, interval)
+		deadline.Sleep(ctx, d.checkInterval())
 	}
 }
 
-// renew makes one attempt to order a certificate, unless another node is making one.
-func (m *Manager) renew(ctx context.Context, d *domainState) {
+// renew makes one attempt to order a certificate, unless another node is making one. It returns only errors of the
+// store. The result of the order is in the domain's attempts.
+func (m *Manager) renew(ctx context.Context, d *domainState) error {
 	hasLock, err := m.store.lock(ctx, d.name, orderLockTime)
-	if !hasLock || err != nil {
-		return // the next check tries again
+	if !hasLock {
+		return err
 	}
 	defer m.store.unlock(d.name)
 
 	// Another node may have made an attempt before this one had the lock.
-	if !m.syncWithStore(ctx, d) || !d.shouldOrder() {
-		return
+	if err := m.syncWithStore(ctx, d); err != nil || !d.shouldOrder() {
+		return err
 	}
 
 	record := d.attempts.Load().begun()
 	d.attempts.Store(&record)
-	if !m.syncWithStore(ctx, d) {
-		return // the store could not share the challenge either
+	if err := m.syncWithStore(ctx, d); err != nil {
+		return err // the store could not share the challenge either
 	}
 
 	orderCtx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
 	certificate, err := m.order(orderCtx, d.name)
 	if err != nil && ctx.Err() != nil {
-		return // this node is stopping, or the domain was removed
+		return nil // this node is stopping, or the domain was removed
 	}
 
 	minPause := retryAfter(err)
@@ -310,7 +319,7 @@ func (m *Manager) renew(ctx context.Context, d *domainState) {
 			Msg("cannot get a certificate")
 	}
 	d.attempts.Store(&result)
-	m.syncWithStore(context.WithoutCancel(ctx), d) // a node that is stopping must not lose the certificate
+	return m.syncWithStore(context.WithoutCancel(ctx), d) // a node that is stopping must not lose the certificate
 }
 
 // installOrdered serves a new certificate if it is usable. It returns an error if the domain still needs another one.

@@ -1,7 +1,9 @@
 package acme
 
 import (
+	"cmp"
 	"crypto/tls"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -12,7 +14,8 @@ type Status struct {
 	Domain  string    `json:"domain"`
 	Expires time.Time `json:"expires"` // the zero time if the domain has no certificate yet
 
-	// Failure says why the latest order has failed, on whichever node. It is empty if no certificate is due.
+	// Failure says why this node cannot use the store, or else why the latest order has failed, on whichever node. It
+	// is empty if no certificate is due.
 	Failure string `json:"failure,omitempty"`
 	// NextAttempt is when a node orders again after the failure.
 	NextAttempt time.Time `json:"next_attempt,omitzero"`
@@ -35,18 +38,40 @@ func (m *Manager) Statuses() []Status {
 	for _, d := range m.allDomains() {
 		certificate := d.certificate.Load()
 		status := Status{Domain: d.name, Expires: expiry(certificate)}
+		status.StorageFailure = d.diskFailure.text()
 
 		record := d.attempts.Load()
-		if record.Failure != "" && isDue(certificate) {
-			status.Failure = record.Failure
+		failure := cmp.Or(d.storeFailure.text(), record.Failure)
+		if failure != "" && isDue(certificate) {
+			status.Failure = failure
 			status.NextAttempt = record.Next.UTC()
-		}
-		if failure := d.diskFailure.Load(); failure != nil {
-			status.StorageFailure = *failure
+			if record.isPauseOver() {
+				status.NextAttempt = time.Now().Add(d.checkInterval()).UTC()
+			}
 		}
 		all = append(all, status)
 	}
 	return all
+}
+
+// lastFailure holds the result of an operation that is repeated. It is safe for concurrent use.
+type lastFailure struct{ message atomic.Pointer[string] }
+
+// set records a result. It reports whether err is the first in a row of failures, so that an outage is logged once.
+func (f *lastFailure) set(err error) (isFirst bool) {
+	if err == nil {
+		f.message.Store(nil)
+		return false
+	}
+	return f.message.Swap(new(err.Error())) == nil
+}
+
+// text returns the error of the last operation, or "" if it has succeeded.
+func (f *lastFailure) text() string {
+	if message := f.message.Load(); message != nil {
+		return *message
+	}
+	return ""
 }
 
 // Collector is a function that lists certificates. It implements [prometheus.Collector] to export their expiry as a

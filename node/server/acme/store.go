@@ -50,7 +50,10 @@ func (s *store) put(ctx context.Context, name string, value []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 
-	return s.values.Put(ctx, s.fullName(name), value)
+	if err := s.values.Put(ctx, s.fullName(name), value); err != nil {
+		return fmt.Errorf("cannot write to the certificate store: %w", err)
+	}
+	return nil
 }
 
 // lock tries to take the lock with this name, which expires after d. It returns false if the lock is taken.
@@ -58,7 +61,11 @@ func (s *store) lock(ctx context.Context, name string, d time.Duration) (bool, e
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 
-	return s.locks.Lock(ctx, s.fullName(name), d)
+	hasLock, err := s.locks.Lock(ctx, s.fullName(name), d)
+	if err != nil {
+		return false, fmt.Errorf("cannot lock the certificate store: %w", err)
+	}
+	return hasLock, nil
 }
 
 // unlock releases the lock with this name. It takes no context, because it must also work while the node is stopping.

@@ -1,12 +1,19 @@
 package acme
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"github.com/rs/zerolog"
 )
 
 // memory is an in-memory store that all nodes share.
@@ -88,4 +95,47 @@ func TestNamesInTheStore(t *testing.T) {
 	if got := slices.Collect(maps.Keys(shared.locks)); !slices.Equal(got, want[:1]) {
 		t.Errorf("got the locks %q, want %q", got, want[:1])
 	}
+}
+
+// fullRedis refuses locks while isFull is set.
+type fullRedis struct {
+	*memory
+	isFull atomic.Bool
+}
+
+func (r *fullRedis) Lock(ctx context.Context, name string, d time.Duration) (bool, error) {
+	if r.isFull.Load() {
+		return false, errors.New("OOM command not allowed")
+	}
+	return r.memory.Lock(ctx, name, d)
+}
+
+// Otherwise, the certificate would expire without a warning.
+func TestStoreFailureIsReportedWhileACertificateIsDue(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var log bytes.Buffer
+		redis := &fullRedis{memory: newMemory()}
+		options := Options{Domains: []string{domain}, Values: redis, Locks: redis, Log: zerolog.New(&log)}
+		node, stop := startNode(t, options, (&issuer{}).order)
+		time.Sleep(time.Minute)
+
+		redis.isFull.Store(true)
+		time.Sleep(lifetime * 2 / 3)
+		if got := node.Statuses()[0]; !strings.Contains(got.Failure, "OOM") || !got.NextAttempt.After(time.Now()) {
+			t.Errorf("got %+v, want the error of Redis, and a next attempt", got)
+		}
+
+		redis.isFull.Store(false)
+		time.Sleep(time.Minute)
+		expectSerial(t, []*Manager{node}, 2)
+		if got := node.Statuses()[0]; got.Failure != "" {
+			t.Errorf("after the repair: got %+v, want no failure", got)
+		}
+
+		stop()
+		if got := strings.Count(log.String(), "OOM"); got != 1 {
+			t.Errorf("got the error %d times in the log, want it once", got)
+		}
+	})
 }

@@ -7,13 +7,13 @@ import (
 )
 
 // syncWithStore compares what this node knows about the domain with the store and the disk, and replaces the older by
-// the newer. So it both picks up another node's renewal, and restores what Redis has lost. It returns false if the
-// store cannot be read or written. The disk does not affect the result.
-func (m *Manager) syncWithStore(ctx context.Context, d *domainState) bool {
+// the newer. So it both picks up another node's renewal, and restores what Redis has lost. It returns an error if
+// the store cannot be read or written. The disk does not affect the result.
+func (m *Manager) syncWithStore(ctx context.Context, d *domainState) error {
 	m.syncWithDisk(ctx, d) // first, so that an empty Redis gets the copy at once
 	err := m.syncWith(ctx, m.store, d)
 	m.syncWithDisk(ctx, d) // again, so that a new certificate is copied at once
-	return err == nil
+	return err
 }
 
 // syncWithDisk needs no lock, even if several nodes share the directory. Files are replaced atomically, and if an older
@@ -24,13 +24,7 @@ func (m *Manager) syncWithDisk(ctx context.Context, d *domainState) {
 	}
 
 	err := m.syncWith(ctx, m.disk, d)
-	if err == nil {
-		d.diskFailure.Store(nil)
-		return
-	}
-
-	previous := d.diskFailure.Swap(new(err.Error()))
-	if previous == nil {
+	if ctx.Err() == nil && d.diskFailure.set(err) {
 		m.options.Log.Error().Err(err).Str("domain", d.name).Msg("cannot use server.tls.acme.storage_dir")
 	}
 }

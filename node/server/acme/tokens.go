@@ -65,7 +65,7 @@ func (t *tokens) put(ctx context.Context, domain, token string) error {
 
 	// Other nodes can order certificates for other domains at the same time.
 	if err := t.waitForLock(ctx); err != nil {
-		return fmt.Errorf("cannot lock the certificate store: %w", err)
+		return err
 	}
 	defer t.store.unlock(tokensName)
 
@@ -91,7 +91,7 @@ func (t *tokens) waitForLock(ctx context.Context) error {
 			return err
 		}
 		if !deadline.Sleep(ctx, writeLockPause) {
-			return ctx.Err()
+			return fmt.Errorf("cannot lock the certificate store: %w", ctx.Err())
 		}
 	}
 }
