@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"io/fs"
 	"net/url"
 	"os"
@@ -16,11 +17,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
+var errNoResponse = errors.New("the file system does not respond")
+
 // Directory replaces Redis as the store for a single node. Each value is a file that only its owner can read. The locks
 // are in memory.
 type Directory struct {
 	path  string
 	locks sync.Map // maps the name of a lock to the time.Time at which it expires
+	calls sync.Map // maps the name of a value to the context.Context of the call that is accessing its file
 }
 
 // OpenDirectory opens the store at path. It also returns the secret for [Options.Key], which is kept in a file there.
@@ -41,16 +45,59 @@ func (d *Directory) file(name string) string {
 }
 
 // Get returns the value with this name, or nil if there is none.
-func (d *Directory) Get(_ context.Context, name string) ([]byte, error) {
-	value, err := os.ReadFile(d.file(name))
+func (d *Directory) Get(ctx context.Context, name string) ([]byte, error) {
+	value, err := d.access(ctx, name, func() ([]byte, error) { return os.ReadFile(d.file(name)) })
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	return value, err
 }
 
-// Put stores a value. It replaces the file atomically, so that a crash or a concurrent writer leaves a complete value.
-func (d *Directory) Put(_ context.Context, name string, value []byte) error {
+// Put stores a value. After a timeout, the value may still be written.
+func (d *Directory) Put(ctx context.Context, name string, value []byte) error {
+	_, err := d.access(ctx, name, func() ([]byte, error) { return nil, d.write(name, value) })
+	return err
+}
+
+// access runs an operation on the file of a value. It waits until ctx ends, and for at most storeTimeout per operation.
+//
+// A system call cannot be canceled, and on NFS it can block for good. So the operation has its own goroutine, and each
+// file has only one at a time. That bounds the goroutines, and keeps a late write from replacing a newer one.
+func (d *Directory) access(ctx context.Context, name string, operation func() ([]byte, error)) ([]byte, error) {
+	for ctx.Err() == nil {
+		call, finish := context.WithTimeoutCause(context.Background(), storeTimeout, errNoResponse)
+		var value []byte
+		var err error
+
+		running, isBusy := d.calls.LoadOrStore(name, call)
+		if isBusy {
+			finish()
+			call = running.(context.Context)
+		} else {
+			go func() {
+				defer finish()
+				value, err = operation()
+				d.calls.Delete(name)
+			}()
+		}
+
+		select {
+		case <-ctx.Done():
+			return nil, fmt.Errorf("%s: %w", d.file(name), errNoResponse)
+		case <-call.Done():
+		}
+		if errors.Is(context.Cause(call), errNoResponse) {
+			return nil, fmt.Errorf("%s: %w", d.file(name), errNoResponse)
+		}
+		if !isBusy {
+			return value, err
+		}
+	}
+	return nil, ctx.Err()
+}
+
+// write replaces a file atomically, so that a crash or a concurrent writer leaves a complete value.
+func (d *Directory) write(name string, value []byte) error {
 	if err := os.MkdirAll(d.path, 0o700); err != nil {
 		return err
 	}

@@ -2,8 +2,11 @@ package acme
 
 import (
 	"bytes"
+	"context"
+	"errors"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -76,5 +79,47 @@ func TestDirectoryLockExpires(t *testing.T) {
 
 		_ = directory.Unlock(t.Context(), "a")
 		lockForAMinute("after Unlock", granted)
+	})
+}
+
+// Each blocked system call holds a goroutine and a thread.
+func TestHangingFileHoldsOneGoroutineAndDelaysNoOtherFile(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		directory := &Directory{path: t.TempDir()}
+		repaired := make(chan struct{})
+		var calls atomic.Int32
+		hang := func() ([]byte, error) {
+			calls.Add(1)
+			<-repaired
+			return nil, nil
+		}
+		start := time.Now()
+
+		// A caller leaves when its context ends.
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := directory.access(ctx, domain, hang); err == nil || time.Since(start) != time.Second {
+			t.Errorf("got the error %v after %v, want an error after a second", err, time.Since(start))
+		}
+
+		// Further callers wait only until the first call has timed out.
+		for range 100 {
+			if _, err := directory.access(t.Context(), domain, hang); !errors.Is(err, errNoResponse) {
+				t.Fatalf("got the error %v, want %v", err, errNoResponse)
+			}
+		}
+		if calls.Load() != 1 || time.Since(start) != storeTimeout {
+			t.Errorf("got %d calls in %v, want one in %v", calls.Load(), time.Since(start), storeTimeout)
+		}
+		if err := directory.Put(t.Context(), secondDomain, []byte("value")); err != nil {
+			t.Errorf("another file: %v", err)
+		}
+
+		close(repaired)
+		synctest.Wait()
+		if _, err := directory.Get(t.Context(), domain); err != nil {
+			t.Errorf("after the repair: %v", err)
+		}
 	})
 }

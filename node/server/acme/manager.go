@@ -215,13 +215,23 @@ func (m *Manager) Challenge(hello *tls.ClientHelloInfo) (*tls.Certificate, error
 	return m.authority.Load().answerTLS(hello)
 }
 
-// Load reads the certificates from the disk, and from Redis for at most a second. Call it before the first request.
+// Load reads the certificates from the disk, and from Redis for at most a second. A disk that hangs adds storeTimeout.
+// Call it before the first request.
 func (m *Manager) Load() {
-	ctx, cancel := context.WithTimeout(context.Background(), loadTimeout)
-	defer cancel()
+	var loading sync.WaitGroup
+	defer loading.Wait()
 
 	for _, d := range m.allDomains() {
-		_ = m.syncWithStore(ctx, d) // Run tries again, and reports the error
+		loading.Go(func() {
+			// The disk and Redis have separate timeouts, because each must stand in for the other.
+			m.syncWithDisk(context.Background(), d)
+
+			ctx, cancel := context.WithTimeout(context.Background(), loadTimeout)
+			defer cancel()
+			_ = m.syncWith(ctx, m.store, d) // Run tries again, and reports the error
+
+			m.syncWithDisk(context.Background(), d)
+		})
 	}
 }
 

@@ -279,3 +279,33 @@ func TestOnlyAUsableCertificateIsTakenFromTheStore(t *testing.T) {
 		})
 	}
 }
+
+// hanging is a Redis that never responds.
+type hanging struct{ *memory }
+
+func (hanging) Get(ctx context.Context, _ string) ([]byte, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func TestAllCopiesAreLoadedWhileRedisHangs(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		redis := newMemory()
+		disk := NewEncryptedDirectory(t.TempDir(), newKeyring(t, "key"))
+		options := Options{Domains: []string{domain, secondDomain}, Values: redis, Locks: redis, Disk: disk}
+		_, stop := startNode(t, options, (&issuer{}).order)
+		time.Sleep(time.Minute)
+		stop()
+
+		options.Values = hanging{redis}
+		node, stop := startNode(t, options, (&issuer{}).order)
+		stop()
+
+		for _, got := range node.Statuses() {
+			if got.Expires.IsZero() || got.StorageFailure != "" {
+				t.Errorf("got %+v, want a certificate and no storage failure", got)
+			}
+		}
+	})
+}
