@@ -50,6 +50,11 @@ func (v Values) Lock(ctx context.Context, name string, d time.Duration) (bool, e
 	return err == nil, err
 }
 
+// Extend makes a lock that the caller holds expire after d from now. It does nothing if the lock has already expired.
+func (v Values) Extend(ctx context.Context, name string, d time.Duration) error {
+	return v.Client.Expire(ctx, v.lockKey(name), d).Err()
+}
+
 // Unlock releases a lock.
 func (v Values) Unlock(ctx context.Context, name string) error {
 	return v.Client.Del(ctx, v.lockKey(name)).Err()

@@ -133,6 +133,14 @@ func (d *Directory) Lock(_ context.Context, name string, duration time.Duration)
 	return d.locks.CompareAndSwap(name, oldExpiry, expiry), nil
 }
 
+// Extend implements [Locks].
+func (d *Directory) Extend(_ context.Context, name string, duration time.Duration) error {
+	if oldExpiry, exists := d.locks.Load(name); exists {
+		d.locks.CompareAndSwap(name, oldExpiry, time.Now().Add(duration))
+	}
+	return nil
+}
+
 // Unlock implements [Locks].
 func (d *Directory) Unlock(_ context.Context, name string) error {
 	d.locks.Delete(name)

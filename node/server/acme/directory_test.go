@@ -77,6 +77,10 @@ func TestDirectoryLockExpires(t *testing.T) {
 		lockForAMinute("after its expiry", granted)
 		lockForAMinute("while it is held again", refused)
 
+		_ = directory.Extend(t.Context(), "a", time.Hour)
+		time.Sleep(time.Minute)
+		lockForAMinute("after Extend", refused)
+
 		_ = directory.Unlock(t.Context(), "a")
 		lockForAMinute("after Unlock", granted)
 	})

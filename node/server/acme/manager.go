@@ -41,8 +41,8 @@ const (
 
 	// orderTimeout bounds one attempt to get a certificate.
 	orderTimeout = 5 * time.Minute
-	// orderLockTime is when the lock of a domain expires if its node has crashed. It covers one attempt.
-	orderLockTime = orderTimeout + time.Minute
+	// orderLockTime is when the lock of a domain expires if its node has crashed. A running order extends it.
+	orderLockTime = 15 * time.Second
 )
 
 // Manager holds and renews the certificates of one node. It is safe for concurrent use.
@@ -292,7 +292,8 @@ func (m *Manager) renew(ctx context.Context, d *domainState) error {
 	if !hasLock {
 		return err
 	}
-	defer m.store.unlock(d.name)
+	unlock := m.store.keepLock(d.name, orderLockTime)
+	defer unlock()
 
 	// Another node may have made an attempt before this one had the lock.
 	if err := m.syncWithStore(ctx, d); err != nil || !d.shouldOrder() {

@@ -300,3 +300,38 @@ func TestStoppingNodeStoresTheCertificateThatItHasReceived(t *testing.T) {
 		expectSerial(t, startNodes(t, shared, authority), 1)
 	})
 }
+
+func TestLockOfACrashedNodeDelaysTheFirstCertificateOnlyBriefly(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		shared := newMemory()
+		if _, err := (&store{locks: shared}).lock(t.Context(), domain, orderLockTime); err != nil {
+			t.Fatal(err)
+		}
+
+		nodes := startNodes(t, shared, &issuer{})
+		time.Sleep(30 * time.Second)
+
+		expectSerial(t, nodes, 1)
+	})
+}
+
+func TestSlowOrderKeepsItsLock(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		shared := newMemory()
+		slow := func(context.Context, string) (*tls.Certificate, error) {
+			time.Sleep(4 * time.Minute)
+			return issue(domain, 100, time.Now())
+		}
+		startNode(t, Options{Domains: []string{domain}, Values: shared, Locks: shared}, slow)
+		synctest.Wait()
+
+		authority := &issuer{}
+		others := startNodes(t, shared, authority)
+		time.Sleep(5 * time.Minute)
+
+		expectSerial(t, others, 100)
+		authority.expectOrders(t, 0)
+	})
+}

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 )
 
@@ -13,6 +15,8 @@ import (
 type Locks interface {
 	// Lock tries to take a lock, and reports whether it did. It does not wait. The lock expires after d.
 	Lock(ctx context.Context, name string, d time.Duration) (bool, error)
+	// Extend makes a lock expire after d from now. It does nothing if the lock has been released.
+	Extend(ctx context.Context, name string, d time.Duration) error
 	Unlock(ctx context.Context, name string) error
 }
 
@@ -66,6 +70,27 @@ func (s *store) lock(ctx context.Context, name string, d time.Duration) (bool, e
 		return false, fmt.Errorf("cannot lock the certificate store: %w", err)
 	}
 	return hasLock, nil
+}
+
+// keepLock extends a lock that the caller has taken for d, until the caller releases it with unlock.
+func (s *store) keepLock(name string, d time.Duration) (unlock func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+
+	var extending sync.WaitGroup
+	extending.Go(func() {
+		interval := d / 5 // so the lock survives a call that times out
+		for deadline.Sleep(ctx, interval) {
+			callCtx, cancelCall := context.WithTimeout(ctx, storeTimeout)
+			_ = s.locks.Extend(callCtx, s.fullName(name), d) // at worst, another node orders too
+			cancelCall()
+		}
+	})
+
+	return func() {
+		cancel()
+		extending.Wait()
+		s.unlock(name)
+	}
 }
 
 // unlock releases the lock with this name. It takes no context, because it must also work while the node is stopping.

@@ -61,6 +61,15 @@ func (m *memory) Lock(_ context.Context, name string, d time.Duration) (bool, er
 	return true, nil
 }
 
+func (m *memory) Extend(_ context.Context, name string, d time.Duration) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if time.Now().Before(m.locks[name]) {
+		m.locks[name] = time.Now().Add(d)
+	}
+	return nil
+}
+
 func (m *memory) Unlock(_ context.Context, name string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
