@@ -20,6 +20,9 @@ const (
 	failureWindow = time.Hour
 )
 
+// interrupted is the failure of an attempt whose node has stopped or crashed before the result.
+const interrupted = "the last order was interrupted, probably by a restart"
+
 // attempts records the unsuccessful orders for a domain. The nodes share it in the store, so that they follow one
 // schedule, and all can report the failure. Only the node with the domain's lock makes a new version.
 type attempts struct {
@@ -63,6 +66,9 @@ func (a attempts) scheduledPause() time.Duration {
 
 // isPauseOver reports whether a node may order again.
 func (a attempts) isPauseOver() bool { return !time.Now().Before(a.Next) }
+
+// lacksResult reports whether there is a pause without a reason: the attempt is either running or was interrupted.
+func (a attempts) lacksResult() bool { return a.Count > 0 && a.Failure == "" }
 
 // begun returns the record with one more attempt. An attempt counts before its result is known, because its node may
 // stop while the CA validates.

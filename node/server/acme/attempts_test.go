@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -62,7 +63,10 @@ func TestInterruptedAttemptsCountAfterARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		shared := newMemory()
 		var attempts []time.Time
-		neverEnds := func(ctx context.Context, _ string) (*tls.Certificate, error) {
+		neverEnds := func(ctx context.Context, _ string, countAttempt func() error) (*tls.Certificate, error) {
+			if err := countAttempt(); err != nil {
+				return nil, err
+			}
 			attempts = append(attempts, time.Now())
 			<-ctx.Done()
 			return nil, ctx.Err()
@@ -110,7 +114,7 @@ func TestUselessCertificateIsOrderedAgainOnlyAfterDays(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				shared := newMemory()
 				orders := 0
-				order := func(context.Context, string) (*tls.Certificate, error) {
+				order := func(context.Context, string, func() error) (*tls.Certificate, error) {
 					orders++
 					return issue(test.domain, 1, time.Now().Add(test.validIn))
 				}
@@ -234,7 +238,7 @@ func TestFailureIsNotReportedOnceThereIsACertificate(t *testing.T) {
 		node := startNodes(t, newMemory(), &issuer{isDown: true})[0]
 		time.Sleep(30 * time.Second)
 
-		certificate, _ := (&issuer{}).order(t.Context(), domain)
+		certificate, _ := issue(domain, 1, time.Now())
 		text, _ := encode(certificate)
 		if err := node.store.put(t.Context(), domain, text); err != nil {
 			t.Fatal(err)
@@ -300,4 +304,85 @@ func TestNextAttemptFollowsRetryAfter(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRestartPausesOrdersOnlyOnceTheAuthorityValidates(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name          string
+		authorization string
+		stopAfter     time.Duration
+
+		wantPause bool
+	}{
+		{
+			name:          "during the self-check",
+			authorization: "pending",
+			stopAfter:     selfCheckTime - time.Second,
+		},
+		{
+			name:          "during the validation",
+			authorization: "pending",
+			stopAfter:     selfCheckTime + time.Second,
+			wantPause:     true,
+		},
+		{
+			name:          "during the issuance for a domain that needs no validation",
+			authorization: "valid",
+			stopAfter:     time.Second,
+			wantPause:     true,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				// The self-check never passes, and the order stays pending.
+				refuse := func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("refused") }
+				client := newTestAuthority(t, refuse, func(w http.ResponseWriter, r *http.Request) {
+					w.Header().Set("Location", "https://ca/pending")
+					switch r.URL.Path {
+					case "/account", "/order":
+						w.WriteHeader(http.StatusCreated)
+						fmt.Fprint(w, `{"authorizations": ["https://ca/authorization"]}`)
+					case "/authorization":
+						fmt.Fprintf(w, `{"status": %q, "challenges": [
+							{"type": "http-01", "url": "https://ca/pending", "token": "one"}
+						]}`, test.authorization)
+					default:
+						fmt.Fprint(w, `{"status": "pending"}`)
+					}
+				})
+				shared := newMemory()
+				options := Options{Domains: []string{domain}, Values: shared, Locks: shared}
+				_, stop := startNode(t, options, client.order)
+				time.Sleep(test.stopAfter)
+				stop()
+
+				node, _ := startNode(t, options, (&issuer{}).order)
+				time.Sleep(11 * time.Second) // enough for an order
+
+				got := node.Statuses()[0]
+				isExplained := got.Failure == interrupted && got.NextAttempt.After(time.Now())
+				if got.Expires.IsZero() != test.wantPause || isExplained != test.wantPause {
+					t.Errorf("got %+v, want a pause with its reason and its end: %t", got, test.wantPause)
+				}
+			})
+		})
+	}
+}
+
+// Otherwise, each renewal would make the cluster degraded for a moment.
+func TestRunningOrderIsNoFailure(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		nodes := startNodes(t, newMemory(), &issuer{})
+
+		time.Sleep(5 * time.Second) // half of the order
+
+		for i, node := range nodes {
+			if got := node.Statuses()[0]; got.Failure != "" {
+				t.Errorf("node %d: got %+v, want no failure", i, got)
+			}
+		}
+	})
 }

@@ -110,7 +110,10 @@ func retryAfter(err error) time.Duration {
 }
 
 // order obtains a new certificate for the domain from the certificate authority. This takes seconds, sometimes minutes.
-func (a *authority) order(ctx context.Context, domain string) (*tls.Certificate, error) {
+//
+// It calls countAttempt just before it asks for a validation or a certificate, which count against the rate limits of
+// the certificate authority. An error from countAttempt ends the order.
+func (a *authority) order(ctx context.Context, domain string, countAttempt func() error) (*tls.Certificate, error) {
 	// Register the account, unless it already exists.
 	account := &acme.Account{}
 	if a.email != "" {
@@ -127,7 +130,7 @@ func (a *authority) order(ctx context.Context, domain string) (*tls.Certificate,
 		return nil, err
 	}
 	for _, url := range order.AuthzURLs {
-		if err := a.passChallenge(ctx, domain, url); err != nil {
+		if err := a.passChallenge(ctx, domain, url, countAttempt); err != nil {
 			return nil, err
 		}
 	}
@@ -157,13 +160,13 @@ func (a *authority) order(ctx context.Context, domain string) (*tls.Certificate,
 
 // passChallenge completes the ACME authorization at url. It proves control of the domain by having the certificate
 // authority send a challenge, which any node can answer.
-func (a *authority) passChallenge(ctx context.Context, domain, url string) error {
+func (a *authority) passChallenge(ctx context.Context, domain, url string, countAttempt func() error) error {
 	authorization, err := a.client.GetAuthorization(ctx, url)
 	if err != nil {
 		return err
 	}
 	if authorization.Status == acme.StatusValid {
-		return nil
+		return countAttempt() // the certificate is requested next
 	}
 
 	i := slices.IndexFunc(authorization.Challenges, func(c *acme.Challenge) bool { return c.Type == a.challengeType })
@@ -178,10 +181,16 @@ func (a *authority) passChallenge(ctx context.Context, domain, url string) error
 	}
 
 	err = a.selfCheck(ctx, domain, challenge.Token)
-	if err != nil && ctx.Err() == nil {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if err != nil {
 		a.log.Warn().Err(err).Str("domain", domain).Msg("cannot reach the domain from this node, ordering anyway")
 	}
 
+	if err := countAttempt(); err != nil {
+		return err
+	}
 	if _, err := a.client.Accept(ctx, challenge); err != nil {
 		return err
 	}

@@ -141,7 +141,7 @@ func TestValidationWaitsForTheSelfCheck(t *testing.T) {
 				})
 				answer, _ = client.client.HTTP01ChallengeResponse("one")
 
-				err := client.passChallenge(t.Context(), domain, "https://ca/authorization")
+				err := client.passChallenge(t.Context(), domain, "https://ca/authorization", func() error { return nil })
 
 				if got := validatedAt.Sub(start); got != test.wantValidationAfter || err != nil {
 					t.Errorf("got a validation after %v and the error %v, want %v", got, err, test.wantValidationAfter)
@@ -172,7 +172,7 @@ func TestOrderEndsSoonIfTheAuthorityRefuses(t *testing.T) {
 				defer cancel()
 				start := time.Now()
 
-				_, err := client.order(ctx, domain)
+				_, err := client.order(ctx, domain, func() error { return nil })
 
 				got := time.Since(start)
 				if got != test.wantAfter || err == nil || !strings.Contains(err.Error(), "come back later") {

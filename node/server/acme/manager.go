@@ -54,7 +54,7 @@ type Manager struct {
 	authority atomic.Pointer[authority] // replaced by UseKey
 
 	// order gets a new certificate from the authority. Tests replace it.
-	order func(ctx context.Context, domain string) (*tls.Certificate, error)
+	order orderFunc
 
 	selfSigned *tls.Certificate // served until a real certificate is available
 
@@ -64,6 +64,9 @@ type Manager struct {
 	domains []*domainState // in the order of the configuration; replaced, never modified
 	byName  map[string]*domainState
 }
+
+// orderFunc is the type of [authority.order].
+type orderFunc func(ctx context.Context, domain string, countAttempt func() error) (*tls.Certificate, error)
 
 // domainState is what a node knows about a domain. Only one goroutine changes it.
 type domainState struct {
@@ -130,8 +133,8 @@ func New(opts Options) (*Manager, error) {
 	}
 	m.SetDomains(opts.Domains)
 	m.tokens = newTokens(m.store)
-	m.order = func(ctx context.Context, domain string) (*tls.Certificate, error) {
-		return m.authority.Load().order(ctx, domain)
+	m.order = func(ctx context.Context, domain string, countAttempt func() error) (*tls.Certificate, error) {
+		return m.authority.Load().order(ctx, domain, countAttempt)
 	}
 
 	if err := m.UseKey(opts.Key); err != nil {
@@ -274,7 +277,8 @@ func (m *Manager) keepCertificate(ctx context.Context, d *domainState) {
 
 	for ctx.Err() == nil {
 		err := m.syncWithStore(ctx, d)
-		if err == nil && d.shouldOrder() {
+		mayBeInterrupted := isDue(d.certificate.Load()) && d.attempts.Load().lacksResult()
+		if err == nil && (d.shouldOrder() || mayBeInterrupted) {
 			err = m.renew(ctx, d)
 		}
 		if ctx.Err() == nil && d.storeFailure.set(err) {
@@ -296,19 +300,36 @@ func (m *Manager) renew(ctx context.Context, d *domainState) error {
 	defer unlock()
 
 	// Another node may have made an attempt before this one had the lock.
-	if err := m.syncWithStore(ctx, d); err != nil || !d.shouldOrder() {
+	if err := m.syncWithStore(ctx, d); err != nil {
 		return err
 	}
 
-	record := d.attempts.Load().begun()
-	d.attempts.Store(&record)
-	if err := m.syncWithStore(ctx, d); err != nil {
-		return err // the store could not share the challenge either
+	// A running attempt would have the lock. The version stays, so a result that arrives after all still wins.
+	record := *d.attempts.Load()
+	if record.lacksResult() {
+		record.Failure = interrupted
+		d.attempts.Store(&record)
+	}
+
+	if !d.shouldOrder() {
+		return nil
+	}
+	return m.attempt(ctx, d)
+}
+
+// attempt orders a certificate, and records the result. The caller holds the domain's lock. It returns only errors of
+// the store.
+func (m *Manager) attempt(ctx context.Context, d *domainState) error {
+	// The attempt counts from the moment at which it costs something at the CA, so an earlier restart causes no pause.
+	begin := sync.OnceFunc(func() { d.attempts.Store(new(d.attempts.Load().begun())) })
+	countAttempt := func() error {
+		begin()
+		return m.syncWithStore(ctx, d)
 	}
 
 	orderCtx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
-	certificate, err := m.order(orderCtx, d.name)
+	certificate, err := m.order(orderCtx, d.name, countAttempt)
 	if err != nil && ctx.Err() != nil {
 		return nil // this node is stopping, or the domain was removed
 	}
@@ -320,6 +341,8 @@ func (m *Manager) renew(ctx context.Context, d *domainState) error {
 		minPause = longPause // after an error here, the next certificate would be no better
 	}
 
+	begin() // an earlier error needs a pause too, or the nodes would call a CA that is down every second
+	record := d.attempts.Load()
 	result := record.succeeded()
 	if err != nil {
 		result = record.failed(err, minPause)

@@ -38,7 +38,11 @@ type issuer struct {
 }
 
 // order takes 10 s, and issues a certificate whose serial number is the count of orders.
-func (i *issuer) order(_ context.Context, domain string) (*tls.Certificate, error) {
+func (i *issuer) order(_ context.Context, domain string, countAttempt func() error) (*tls.Certificate, error) {
+	if err := countAttempt(); err != nil {
+		return nil, err
+	}
+
 	i.mu.Lock()
 	if domain == domainWithoutDNS {
 		i.failures = append(i.failures, time.Now())
@@ -119,9 +123,7 @@ func startNodes(t *testing.T, store *memory, authority *issuer) []*Manager {
 }
 
 // startNode starts a manager as a node does. The function stop returns when it has stopped.
-func startNode(
-	t *testing.T, options Options, order func(context.Context, string) (*tls.Certificate, error),
-) (node *Manager, stop func()) {
+func startNode(t *testing.T, options Options, order orderFunc) (node *Manager, stop func()) {
 	t.Helper()
 	options.Key = "key"
 	node, err := New(options)
@@ -320,7 +322,7 @@ func TestSlowOrderKeepsItsLock(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		shared := newMemory()
-		slow := func(context.Context, string) (*tls.Certificate, error) {
+		slow := func(context.Context, string, func() error) (*tls.Certificate, error) {
 			time.Sleep(4 * time.Minute)
 			return issue(domain, 100, time.Now())
 		}
