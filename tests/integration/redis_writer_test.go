@@ -257,3 +257,25 @@ func TestManipulatedLockStillExpires(t *testing.T) {
 		t.Error("cannot take the lock after Unlock")
 	}
 }
+
+func TestOnlyAHeldLockIsExtended(t *testing.T) {
+	t.Parallel()
+	server := harness.StartRedis(t)
+	ctx := t.Context()
+	values := redisclient.Values{Client: newRedisClient(t, redisAt(server.Addr))}
+
+	if err := values.Extend(ctx, "b", time.Hour); err != nil {
+		t.Fatal(err)
+	}
+	if !testutil.Must(values.Lock(ctx, "b", time.Minute)) {
+		t.Fatal("Extend has taken a free lock")
+	}
+
+	if err := values.Extend(ctx, "b", time.Hour); err != nil {
+		t.Fatal(err)
+	}
+	key := server.Client.Keys(ctx, "*:b").Val()[0]
+	if left := server.Client.TTL(ctx, key).Val(); left <= time.Minute {
+		t.Errorf("the lock expires in %s, want an hour", left)
+	}
+}
