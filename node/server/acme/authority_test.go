@@ -141,7 +141,8 @@ func TestValidationWaitsForTheSelfCheck(t *testing.T) {
 				})
 				answer, _ = client.client.HTTP01ChallengeResponse("one")
 
-				err := client.passChallenge(t.Context(), domain, "https://ca/authorization", func() error { return nil })
+				countAttempt := func() error { return nil }
+				err := client.passChallenge(t.Context(), domain, "https://ca/authorization", countAttempt)
 
 				if got := validatedAt.Sub(start); got != test.wantValidationAfter || err != nil {
 					t.Errorf("got a validation after %v and the error %v, want %v", got, err, test.wantValidationAfter)
