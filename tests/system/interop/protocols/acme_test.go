@@ -4,84 +4,18 @@ import (
 	"crypto/tls"
 	"fmt"
 	"io"
-	"log"
 	"net"
-	"net/http"
-	"net/http/httptest"
-	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/letsencrypt/challtestsrv"
-	"github.com/letsencrypt/pebble/v2/ca"
-	"github.com/letsencrypt/pebble/v2/db"
-	"github.com/letsencrypt/pebble/v2/va"
-	"github.com/letsencrypt/pebble/v2/wfe"
-
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/system/pebble"
 )
 
 const domain = "api.example.com"
-
-// pebbleServer is Let's Encrypt's small ACME server.
-type pebbleServer struct {
-	*httptest.Server
-	caFile    string
-	store     *db.MemoryStore
-	validator *va.VAImpl
-	handler   atomic.Value // an http.Handler
-}
-
-var silent = log.New(io.Discard, "", 0)
-
-// startPebble starts a server that sends challenges to two ports of this machine.
-func startPebble(t *testing.T, httpPort, tlsPort int, lifetime time.Duration) *pebbleServer {
-	t.Helper()
-	// By default, Pebble sleeps, rejects nonces and skips challenges at random.
-	_ = os.Setenv("PEBBLE_VA_NOSLEEP", "1")
-	_ = os.Setenv("PEBBLE_WFE_NONCEREJECT", "0")
-	_ = os.Setenv("PEBBLE_AUTHZREUSE", "0")
-	dnsAddr := testutil.Loopback(testutil.Ports(t, 1)[0])
-	dns, err := challtestsrv.New(challtestsrv.Config{DNSAddrs: []string{dnsAddr}, Log: silent})
-	if err != nil {
-		t.Fatal(err)
-	}
-	dns.SetDefaultDNSIPv4("127.0.0.1")
-	dns.SetDefaultDNSIPv6("")
-	go dns.Run()
-	t.Cleanup(dns.Shutdown)
-
-	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "pebble")
-	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := &pebbleServer{caFile: certFile, store: db.NewMemoryStore()}
-	p.validator = va.New(silent, httpPort, tlsPort, false, dnsAddr, p.store)
-	p.setLifetime(lifetime)
-	p.Server = httptest.NewUnstartedServer(p)
-	p.TLS = &tls.Config{Certificates: []tls.Certificate{pair}}
-	p.Config.ErrorLog = silent
-	p.StartTLS()
-	t.Cleanup(p.Close)
-	return p
-}
-
-// setLifetime sets how long the next certificates are valid. Accounts and orders are kept, but not nonces, so a
-// client has to repeat its next request.
-func (p *pebbleServer) setLifetime(lifetime time.Duration) {
-	profiles := map[string]ca.Profile{"default": {ValidityPeriod: uint64(lifetime.Seconds())}}
-	authority := ca.New(silent, p.store, "", "ecdsa", 0, 1, profiles)
-	frontend := wfe.New(silent, p.store, p.validator, authority, []string{"pebble"}, false, false, 1, 1)
-	p.handler.Store(frontend.Handler())
-}
-
-func (p *pebbleServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	p.handler.Load().(http.Handler).ServeHTTP(w, r)
-}
 
 // balance forwards the connections on a port to the addresses in turn.
 func balance(t *testing.T, port int, addrs []string) {
@@ -119,7 +53,7 @@ func balance(t *testing.T, port int, addrs []string) {
 // acmeCluster is three nodes that get certificates from Pebble.
 type acmeCluster struct {
 	nodes  []*harness.Node
-	pebble *pebbleServer
+	pebble *pebble.Server
 	redis  *harness.Redis
 	start  func(port, httpPort int) // starts another node
 }
@@ -137,9 +71,15 @@ func startACMECluster(t *testing.T, options acmeOptions) *acmeCluster {
 	tlsAddrs := testutil.Addresses(ports[:3])
 	httpAddrs := testutil.Addresses(ports[3:6])
 	publicPort := ports[6]
-	pebble := startPebble(t, publicPort, publicPort, options.lifetime)
+	authority := pebble.Start(t, pebble.Options{
+		IP:       "127.0.0.1",
+		Host:     "127.0.0.1",
+		HTTPPort: publicPort,
+		TLSPort:  publicPort,
+		Lifetime: options.lifetime,
+	})
 
-	c := &acmeCluster{pebble: pebble, redis: harness.StartRedis(t)}
+	c := &acmeCluster{pebble: authority, redis: harness.StartRedis(t)}
 	config := harness.Config{
 		Redis: c.redis.Addr,
 		Bind:  "127.0.0.1:0",
@@ -155,7 +95,7 @@ routes:
 		config.AdminPort = testutil.Ports(t, 1)[0]
 		config.Server = fmt.Sprintf(
 			"drain_delay_ms: 0, tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q}}, http_port: %s",
-			domain, pebble.URL+wfe.DirectoryPath, pebble.caFile, portOrNone(httpPort))
+			domain, authority.DirectoryURL, authority.CAFile, portOrNone(httpPort))
 		c.nodes = append(c.nodes, harness.StartWithDomainsAt(t, config.YAML(), testutil.Loopback(publicPort)))
 		config.Join = c.nodes[0].Cluster().Own().Address
 	}
@@ -251,7 +191,7 @@ func TestCertificatesAreRenewed(t *testing.T) {
 	c := startACMECluster(t, acmeOptions{overHTTP: true, lifetime: 12 * time.Second})
 	first := c.waitForSerial(t, "")
 
-	c.pebble.setLifetime(24 * time.Hour)
+	c.pebble.SetLifetime(24 * time.Hour)
 	c.waitForSerial(t, first)
 }
 
