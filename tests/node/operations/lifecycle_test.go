@@ -171,3 +171,17 @@ func TestAdminPortListensOnlyOnLoopbackByDefault(t *testing.T) {
 		t.Errorf("the admin port listens on %s", node.Admin)
 	}
 }
+
+// If the process ended at once, nginx's next connection would wait for a removed container, and could be dropped.
+func TestNodeOutlivesItsPort(t *testing.T) {
+	t.Parallel()
+	node := harness.Start(t, nodetest.ConfigFile(`routes: []`, "drain_delay_ms: 1000"))
+
+	began := time.Now()
+	node.Stop()
+
+	want := 2 * time.Second // the delay, and a second with a closed port
+	if got := time.Since(began); got < want {
+		t.Errorf("the node has stopped after %s, want at least %s", got, want)
+	}
+}
