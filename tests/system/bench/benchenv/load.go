@@ -26,7 +26,9 @@ type Load struct {
 	// Rate is the number of requests per second, evenly spaced. 0: each connection sends its next
 	// request as soon as it has a response.
 	Rate float64
-	// Request returns the next request to Addrs[i]: a GET without a body. The bytes may change after the next call.
+	// NewConnections replaces a connection after each response.
+	NewConnections bool
+	// Request returns the next request to Addrs[i]. The bytes may change after the next call.
 	Request func(i int) []byte
 }
 
@@ -60,12 +62,13 @@ func (l Load) Run(tb testing.TB) Latency {
 
 func (l Load) run(ctx context.Context) (Latency, error) {
 	defer shortenSlices()()
-	s := &sender{Load: l}
+	s := &sender{Load: l, conns: make([]conn, connections), polls: make([]unix.PollFd, connections)}
 	defer s.close()
 	for i := range connections {
-		if err := s.connect(l.Addrs[i%len(l.Addrs)]); err != nil {
+		if err := s.connect(i); err != nil {
 			return Latency{}, err
 		}
+		s.idle = append(s.idle, i)
 	}
 	s.start = time.Now()
 	err := s.run(ctx)
@@ -105,7 +108,11 @@ type conn struct {
 	response []byte    // what has arrived
 }
 
-func (s *sender) connect(addr string) error {
+// connect opens connection i, and closes the one that it replaces.
+func (s *sender) connect(i int) error {
+	s.disconnect(i)
+
+	addr := s.Addrs[i%len(s.Addrs)]
 	to, err := netip.ParseAddrPort(addr)
 	if err != nil {
 		return err
@@ -114,18 +121,24 @@ func (s *sender) connect(addr string) error {
 	if err != nil {
 		return err
 	}
-	s.idle = append(s.idle, len(s.conns))
-	s.conns = append(s.conns, conn{})
-	s.polls = append(s.polls, unix.PollFd{Fd: int32(fd), Events: unix.POLLIN})
+	s.polls[i] = unix.PollFd{Fd: int32(fd), Events: unix.POLLIN}
 	if err := unix.Connect(fd, &unix.SockaddrInet4{Port: int(to.Port()), Addr: to.Addr().As4()}); err != nil {
 		return fmt.Errorf("cannot connect to %s: %w", addr, err)
 	}
 	return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
 }
 
+// disconnect closes connection i, if it is open.
+func (s *sender) disconnect(i int) {
+	if s.polls[i].Events != 0 {
+		_ = unix.Close(int(s.polls[i].Fd))
+		s.polls[i] = unix.PollFd{}
+	}
+}
+
 func (s *sender) close() {
-	for _, p := range s.polls {
-		_ = unix.Close(int(p.Fd))
+	for i := range s.polls {
+		s.disconnect(i)
 	}
 }
 
@@ -204,6 +217,14 @@ func (s *sender) receive(i int) error {
 		s.took = append(s.took, time.Since(c.due))
 		s.idle = append(s.idle, i)
 		c.response = c.response[:0]
+	}
+	if complete && s.NewConnections {
+		// Close it with a reset. Otherwise TIME_WAIT uses up the local ports, and the load measures its own search.
+		err := unix.SetsockoptLinger(int(s.polls[i].Fd), unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
+		if err != nil {
+			return err
+		}
+		return s.connect(i)
 	}
 	return err
 }
