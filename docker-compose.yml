@@ -168,6 +168,7 @@ services:
       LOG_ACCESS:
       LOG_LEVEL:
       MIN_NODES:
+      PROXY_PROTOCOL:
       REDIS_PASSWORD:
     volumes: ["config:/etc/gateway:ro"]
 

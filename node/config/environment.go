@@ -36,6 +36,7 @@ func (c *Config) environmentDefaults() []environmentDefault {
 		{key: "server.host", variable: "GATEWAY_HOST", field: &c.Server.Host},
 		{key: "server.port", variable: "PORT", field: &c.Server.Port},
 		{key: "server.trusted_proxies", variable: "TRUSTED_PROXIES", field: &c.Server.TrustedProxies},
+		{key: "server.proxy_protocol", variable: "PROXY_PROTOCOL", field: &c.Server.ProxyProtocol},
 		{key: "server.drain_delay_ms", variable: "DRAIN_DELAY_MS", field: &c.Server.DrainDelayMS},
 
 		{key: "admin.host", variable: "ADMIN_HOST", field: &c.Admin.Host},
@@ -67,7 +68,32 @@ func (c *Config) applyEnvironment(options strictyaml.Options) error {
 			errs = append(errs, c.source.DecodeDefault(setting.key, setting.variable, setting.field, options))
 		}
 	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs, c.trustLoadBalancer(options))...)
+}
+
+// trustLoadBalancer adds TRUSTED_PROXIES to the file's own server.trusted_proxies, if PROXY_PROTOCOL is true. The
+// variables then describe a load balancer whose connections all fail unless it is trusted, as in Docker Compose.
+func (c *Config) trustLoadBalancer(options strictyaml.Options) error {
+	if !c.source.IsSet("server.trusted_proxies") {
+		return nil // the variable is the default
+	}
+
+	// Read the variables as an empty file would. Any text is a list, and applyEnvironment reports a bad boolean.
+	var defaults Server
+	empty, _ := strictyaml.Decode(nil, &defaults, options)
+	_ = empty.DecodeDefault("server.proxy_protocol", "PROXY_PROTOCOL", &defaults.ProxyProtocol, options)
+	_ = empty.DecodeDefault("server.trusted_proxies", "TRUSTED_PROXIES", &defaults.TrustedProxies, options)
+	if !defaults.ProxyProtocol {
+		return nil
+	}
+
+	_, err := clientip.ParseNetworks("", defaults.TrustedProxies)
+	if err != nil || slices.ContainsFunc(defaults.TrustedProxies, isAnyAddress) {
+		return check.Errorf("server.trusted_proxies", "is extended by TRUSTED_PROXIES, which must have IP addresses "+
+			"or CIDR ranges other than /0, got %q", defaults.TrustedProxies)
+	}
+	c.Server.TrustedProxies = append(c.Server.TrustedProxies, defaults.TrustedProxies...)
+	return nil
 }
 
 // validateDefaultProxies rejects a /0 in TRUSTED_PROXIES. Applications behind a proxy often have that value, and may

@@ -109,6 +109,42 @@ func TestFileWinsOverEnvironment(t *testing.T) {
 	}
 }
 
+// The nginx of Docker Compose begins each connection with a PROXY header. If a file that names a CDN made the node
+// distrust nginx, every request would get a 400.
+func TestOwnProxiesKeepALoadBalancerWithTheProxyProtocolTrusted(t *testing.T) {
+	t.Parallel()
+	const ownProxy = "server: {trusted_proxies: [192.0.2.1]}"
+
+	for _, test := range []struct {
+		text, proxyProtocol string
+		want                []string
+	}{
+		{"routes: []", "true", []string{"10.0.0.1", "10.0.0.2"}},
+		{ownProxy, "true", []string{"192.0.2.1", "10.0.0.1", "10.0.0.2"}},
+		{"server: {trusted_proxies: [], proxy_protocol: true}", "true", []string{"10.0.0.1", "10.0.0.2"}},
+		{ownProxy, "false", []string{"192.0.2.1"}},
+		{ownProxy, "", []string{"192.0.2.1"}},
+	} {
+		cfg, err := Parse([]byte(test.text), deployment("PROXY_PROTOCOL", test.proxyProtocol))
+		if err != nil {
+			t.Fatalf("%s: %v", test.text, err)
+		}
+		if got := cfg.Server.TrustedProxies; !slices.Equal(got, test.want) {
+			t.Errorf("%s with PROXY_PROTOCOL=%s: got %q, want %q", test.text, test.proxyProtocol, got, test.want)
+		}
+		if got, want := cfg.Server.ProxyProtocol, test.proxyProtocol == "true"; got != want {
+			t.Errorf("%s with PROXY_PROTOCOL=%s: proxy_protocol is %t", test.text, test.proxyProtocol, got)
+		}
+	}
+
+	for _, proxies := range []string{"0.0.0.0/0", "nginx"} {
+		_, err := Parse([]byte(ownProxy), deployment("PROXY_PROTOCOL", "true", "TRUSTED_PROXIES", proxies))
+		if !strings.Contains(fmt.Sprint(err), "is extended by TRUSTED_PROXIES") {
+			t.Errorf("TRUSTED_PROXIES=%s: got %v, want an error that names the variable", proxies, err)
+		}
+	}
+}
+
 func TestErrorInDefaultNamesItsVariable(t *testing.T) {
 	t.Parallel()
 
