@@ -21,7 +21,7 @@ x-limited: &limited
   pids_limit: 512
 
 # Socket buffers count toward mem_limit, and Linux lets those of a stalled transfer grow to 15 MiB. With these bounds,
-# the 1,024 requests of one address fit into the limits below. See docs/operate/tuning.md#socket-buffers.
+# the connections of one address fit into the limits below. See docs/operate/tuning.md#socket-buffers.
 x-socket-buffers: &socket-buffers
   net.ipv4.tcp_rmem: "4096 131072 524288"
   net.ipv4.tcp_wmem: "4096 16384 2097152"
@@ -39,36 +39,38 @@ x-build: &build
   args: {GOPROXY: "${GOPROXY:-}"}
 
 services:
+  # It passes TCP connections to the gateways in turn, see deploy/nginx/nginx.conf.
   nginx:
     <<: *limited
     image: nginx:1.30-alpine
-    command: ["sh", "/etc/nginx/conf.d/start.sh"]
+    # nginx cannot read variables, so the proxies in front of it go into a file.
+    command:
+      - sh
+      - -c
+      - for proxy in $$(echo "$$TRUSTED_PROXIES" | tr , ' '); do echo "$$proxy 1;"; done > /run/proxies && exec nginx
     environment:
       <<: *no-http-proxy
-      TRUSTED_PROXIES: ${TRUSTED_PROXIES:-}  # a proxy in front of nginx
+      TRUSTED_PROXIES: ${TRUSTED_PROXIES:-}
     ports:
-      - "${GATEWAY_BIND:-127.0.0.1}:${GATEWAY_PORT:-8080}:80"
-      - "${GATEWAY_BIND:-127.0.0.1}:${GRPC_PORT:-8081}:81"  # gRPC
+      - "${GATEWAY_BIND:-127.0.0.1}:${GATEWAY_PORT:-8080}:8080"
       - "127.0.0.1:${ADMIN_PORT:-9901}:9901"  # the cluster page
     depends_on: {gateway: {condition: service_healthy}}
-    mem_limit: 12g  # a ceiling for 12,288 stalled downloads: up to 3 GiB in nginx, and the rest in socket buffers
-    sysctls: *socket-buffers
-    stop_signal: SIGQUIT  # finishes requests in progress
+    mem_limit: 10g  # a ceiling for 12,288 stalled downloads: up to 1 GiB in nginx, and the rest in socket buffers
+    oom_score_adj: 500  # if the machine runs out of memory first, Linux ends nginx's worker, and not your database
+    sysctls:
+      <<: *socket-buffers
+      net.ipv4.tcp_tw_reuse: "1"  # or short connections use up the local ports for those to the gateways
+    stop_signal: SIGQUIT  # lets open connections end
     user: "101:101"
-    # These count toward mem_limit too. nginx stores no body; if an edit makes it do so, only large requests fail.
-    tmpfs:
-      - /tmp:size=16m
-      - /run:size=16m,uid=101,gid=101
-      - /var/cache/nginx:size=16m,uid=101,gid=101
-      - /var/lib/nginx:size=16m,uid=101,gid=101
-    volumes: ["./deploy/nginx:/etc/nginx/conf.d:ro"]  # the directory, so that a reload sees a replaced file
+    tmpfs: ["/run:size=1m,uid=101,gid=101"]
+    volumes: ["./deploy/nginx:/etc/nginx:ro"]  # the directory, so that a reload sees a replaced file
     networks:
       default:
-      # The gateways trust X-Forwarded-For only from this address (TRUSTED_PROXIES below). Clients on this machine
+      # The gateways believe the PROXY protocol from this address (TRUSTED_PROXIES below). Clients on this machine
       # have the address of a bridge, so that must not be trusted.
       balancer: {ipv4_address: "${SUBNET_PREFIX:-172.28}.255.10"}
     healthcheck:
-      test: ["CMD", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:9901/nginx-health"]
+      test: ["CMD", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:9901/login"]
       interval: 5s
       timeout: 3s
       retries: 3
@@ -76,7 +78,8 @@ services:
   # Copies config.yaml into a volume that the gateways mount, whenever it changes. A container that mounts a
   # single file does not see when an editor replaces it. Mounting the whole directory would expose .env to the
   # gateways. This service has no network. It copies a file only if it has not changed for a second, because
-  # it might be incomplete.
+  # it might be incomplete. In place of a file that it cannot read, it writes a sentence, which the gateways reject
+  # and show in their status.
   config:
     <<: *limited
     image: nginx:1.30-alpine  # for its shell
@@ -86,9 +89,10 @@ services:
       - |
         trap 'exit 0' TERM
         cd /gateway || exit 1
+        text() { cat "/project/$$SOURCE" 2>/dev/null || echo "$$SOURCE is missing, or needs chmod a+r"; }
         while true; do
-          if ! cmp -s "/project/$$SOURCE" config.yaml; then
-            cp -f "/project/$$SOURCE" .new && sleep 1 && cmp -s "/project/$$SOURCE" .new && mv .new config.yaml
+          if ! text | cmp -s - config.yaml; then
+            text > .new && sleep 1 && text | cmp -s - .new && mv .new config.yaml
           fi
           sleep 1 & wait $$!
         done
@@ -100,8 +104,9 @@ services:
     volumes:
       - .:/project:ro
       - config:/gateway
+    # The volume may still have the file of an earlier start, with which no gateway must begin.
     healthcheck:
-      test: ["CMD", "test", "-s", "/gateway/config.yaml"]
+      test: ["CMD-SHELL", 'cmp "/project/$$SOURCE" /gateway/config.yaml']
       interval: 1s
       timeout: 3s
       retries: 10
@@ -134,11 +139,13 @@ services:
     # Most of these are the defaults of keys that config.yaml omits, see docs/reference/environment.md.
     environment:
       <<: *no-http-proxy
-      # nginx needs these addresses, whatever env_file says. There, ADMIN_PORT means the port on the Docker host.
+      # nginx needs these settings, whatever env_file says. There, ADMIN_PORT means the port on the Docker host.
       GATEWAY_HOST: 0.0.0.0
       PORT: "8080"
       ADMIN_HOST: 0.0.0.0
       ADMIN_PORT: "9901"
+      PROXY_PROTOCOL: "true"
+      TRUSTED_PROXIES: ${SUBNET_PREFIX:-172.28}.255.10,${TRUSTED_PROXIES:-}  # nginx, and any proxies in front of it
       GATEWAY_ENV: ${GATEWAY_ENV:-development}
       GATEWAY_ENV_FILE: ""  # it is for Compose, and not a file with the value of GATEWAY_ENV
       # These are for nginx. If env_file passed them on, a change would make the next `up` replace all gateways at once.
@@ -151,7 +158,6 @@ services:
       CLUSTER_JOIN: gateway-pro-nodes:7946
       # Create your own: head -c 32 /dev/urandom | base64
       CLUSTER_SECRET_KEY: ${CLUSTER_SECRET_KEY:-development-only-gossip-key}
-      TRUSTED_PROXIES: ${SUBNET_PREFIX:-172.28}.255.0/24  # nginx; the variable in .env is for nginx itself
       OTEL_ENDPOINT: ${OTEL_ENDPOINT:-gateway-pro-jaeger:4318}
       OTEL_SAMPLE_RATIO: ${OTEL_SAMPLE_RATIO:-1}
       USERS_UPSTREAM: ${USERS_UPSTREAM:-http://users-service:8080}
@@ -168,7 +174,6 @@ services:
       LOG_ACCESS:
       LOG_LEVEL:
       MIN_NODES:
-      PROXY_PROTOCOL:
       REDIS_PASSWORD:
     volumes: ["config:/etc/gateway:ro"]
 
@@ -267,7 +272,7 @@ services:
     tmpfs: ["/tmp"]
     environment:
       <<: *no-http-proxy
-      GATEWAY: http://nginx
+      GATEWAY: http://nginx:8080
       DURATION: ${DURATION:-30s}
       SHARE: ${SHARE:-0.7}
       P99_MS: ${P99_MS:-10}

@@ -38,7 +38,8 @@ ARG VERSION=dev COMMIT=
 # The gateway has its own HTTP/2, so net/http's is left out. So are gRPC's debug pages, which the
 # OTLP exporter imports: they would add 13 MB.
 RUN go build -tags nethttpomithttp2,grpcnotrace -ldflags "-s -w -X github.com/go-api-gateway-pro/gateway/node/gateway.version=$VERSION -X github.com/go-api-gateway-pro/gateway/node/gateway.commit=$COMMIT" -o /out/ ./cmd/gateway && \
-    go build -tags grpcnotrace -ldflags "-s -w" -o /out/ ./cmd/echo
+    go build -tags grpcnotrace -ldflags "-s -w" -o /out/ ./cmd/echo && \
+    mkdir /out/storage
 
 FROM scratch AS echo
 COPY --from=build /out/echo /echo
@@ -57,6 +58,8 @@ LABEL org.opencontainers.image.title="API gateway" org.opencontainers.image.lice
 # Root certificates for upstreams, Redis and the trace collector.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY --from=build /out/gateway /gateway
+# A new volume for server.tls.acme.storage_dir gets the owner of this empty directory.
+COPY --chown=65532:65532 --from=build /out/storage /var/lib/gateway
 # With production, the gateway rejects the default JWT secret and short ones.
 ENV GATEWAY_ENV=production
 USER 65532:65532

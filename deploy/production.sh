@@ -2,9 +2,10 @@
 # Prepares the Docker Compose stack for production, see docs/operate/compose-production.md:
 #
 #   deploy/production.sh                    opens no port to other machines
-#   deploy/production.sh --https            nginx serves HTTPS on port 443
+#   deploy/production.sh --https DOMAIN...  the gateways serve HTTPS on port 443, and get the certificates
 #   deploy/production.sh --proxy ADDRESSES  a proxy in front serves HTTPS; `localhost` is one on this machine
 #
+# With both options, the proxy forwards to the gateways over HTTPS.
 # It writes only files that Git ignores. A later run changes no secret, and without an argument no port either.
 set -eu
 cd "$(dirname "$0")/.."
@@ -16,12 +17,17 @@ production_yml=deploy/compose/production.yml
 https_yml=deploy/compose/https.yml
 
 # shellcheck disable=SC2016 # the gateway expands these variables
-private_metrics='server:
-  builtin: {metrics: admin, docs: admin, openapi: admin}
-admin:
+private_metrics='admin:
   token: "${ADMIN_TOKEN}"
   tokens:
-    - {name: prometheus, hash: "${PROMETHEUS_TOKEN_HASH}", role: viewer}'
+    - {name: prometheus, hash: "${PROMETHEUS_TOKEN_HASH}", role: viewer}
+server:
+  builtin: {metrics: admin, docs: admin, openapi: admin}'
+
+usage() {
+    echo 'usage: deploy/production.sh [--https DOMAIN...] [--proxy ADDRESSES]' >&2
+    exit 2
+}
 
 fail() {
     printf 'production: nothing was changed, because %s\n' "$1" >&2
@@ -79,6 +85,16 @@ check_proxies() {
     esac
 }
 
+# check_domain refuses what no certificate authority would accept. The last label has a letter, unlike an IP address.
+check_domain() {
+    label='[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?'
+    if [ ${#1} -gt 253 ] || ! printf '%s\n' "$(printf %s "$1" | tr '\n' ' ')" |
+        LC_ALL=C grep -Eqx "($label\.)+[a-z][a-z0-9-]{0,61}[a-z0-9]"; then
+        fail "--https needs domains in lower case such as api.example.com, separated by spaces,
+and without a scheme, port or wildcard, got '$1'"
+    fi
+}
+
 has_volume() { echo "$volumes" | grep -Fqx -- "${project}_$1"; }
 
 # stage takes the path and the text of a new file. It stays in $staged, so that a full disk leaves nothing half written.
@@ -86,13 +102,36 @@ stage() { printf '%s\n' "$2" >"$staged/$(basename "$1")" || fail "$1 cannot be w
 
 # Read the arguments, .env, and what Docker has.
 
-case $#:${1:-} in
-0: | 1:--https | 2:--proxy) ;;
-*)
-    echo 'usage: deploy/production.sh [--https | --proxy ADDRESSES]' >&2
-    exit 2
-    ;;
-esac
+domains= # as in YAML: "a.example.com", "b.example.com"
+has_proxy=
+while [ $# -gt 0 ]; do
+    case $1:${2--} in
+    --https:-* | --proxy:-*) usage ;;
+    --https:*)
+        shift
+        while [ $# -gt 0 ] && [ "${1#--}" = "$1" ]; do
+            check_domain "$1"
+            domains="${domains:+$domains, }\"$1\""
+            shift
+        done
+        ;;
+    --proxy:*)
+        [ -z "$has_proxy" ] || usage
+        has_proxy=yes
+        proxy=$2
+        shift 2
+        ;;
+    *) usage ;;
+    esac
+done
+
+# These keys of the section server follow private_metrics.
+https_keys=${domains:+"
+  http_port: 8081   # nginx passes port 80 to it
+  tls:
+    acme:
+      domains: [$domains]
+      storage_dir: /var/lib/gateway"}
 
 staged=secrets/new
 mkdir -p secrets
@@ -169,12 +208,12 @@ If that is a production stack whose .env is lost, restore .env from your backup 
         if printf '%s\n' "$routes" | grep -Eq '^(server|admin):'; then
             fail "config.yaml has a section server or admin.
 Copy it to $config, add these keys to the copy, and run this again:
-$private_metrics"
+$private_metrics$https_keys"
         fi
         stage $config "$routes
 
 # Keep these sections, or /metrics is public and Prometheus gets no data.
-$private_metrics"
+$private_metrics$https_keys"
     fi
 
     # With COMPOSE_FILE, Compose reads an override file only if it is listed, and a listed file must exist.
@@ -207,38 +246,35 @@ token_file=secrets/prometheus_token
 hash=$(tr -d '\n' <$token_file | openssl dgst -sha256)
 put PROMETHEUS_TOKEN_HASH "sha256:${hash##* }"
 
-# Each way to HTTPS undoes the other one.
-case ${1:-} in
---https)
-    if ! uses_compose_file $https_yml; then
-        add_compose_file $https_yml $production_yml
-        [ -n "$is_first_run" ] || remove TRUSTED_PROXIES
-        put_if_unset GATEWAY_PORT 80
-        open_ports
-    fi
-    ;;
---proxy)
-    if uses_compose_file $https_yml; then
-        put COMPOSE_FILE "$(get COMPOSE_FILE | sed "s|:$https_yml||")"
-        if [ "$(get GATEWAY_PORT)" = 80 ]; then remove GATEWAY_PORT; fi
-    fi
-    if [ "$2" = localhost ]; then
-        put TRUSTED_PROXIES "$bridge"
-        remove GATEWAY_BIND
-    else
-        check_proxies "$2"
-        put TRUSTED_PROXIES "$2"
-        open_ports
-    fi
-    ;;
-esac
+# Each way to HTTPS undoes the other one, unless both are named.
+old_way="$(get COMPOSE_FILE) $(get TRUSTED_PROXIES)"
+has_left_https=
+if [ -n "$domains" ]; then
+    uses_compose_file $https_yml || add_compose_file $https_yml $production_yml
+    [ -n "$is_first_run$has_proxy" ] || remove TRUSTED_PROXIES
+    put_if_unset GATEWAY_PORT 443
+    [ -n "$has_proxy" ] || open_ports
+elif [ -n "$has_proxy" ] && uses_compose_file $https_yml; then
+    has_left_https=yes
+    put COMPOSE_FILE "$(get COMPOSE_FILE | sed "s|:$https_yml||")"
+    if [ "$(get GATEWAY_PORT)" = 443 ]; then remove GATEWAY_PORT; fi
+fi
+
+if [ -n "$has_proxy" ] && [ "$proxy" = localhost ]; then
+    put TRUSTED_PROXIES "$bridge"
+    remove GATEWAY_BIND
+elif [ -n "$has_proxy" ]; then
+    check_proxies "$proxy"
+    put TRUSTED_PROXIES "$proxy"
+    open_ports
+fi
 stage .env "$settings"
 
 # Everything is written, so move it into place. .env switches to production, so it is the last. The users of the
 # containers must be able to read the secrets, so it is their directory that keeps other users of this machine out.
 
 chmod 700 secrets
-install -d -m 755 secrets/keys secrets/tls
+install -d -m 755 secrets/keys
 for file in $secret_files $config docker-compose.override.yml; do
     new=$staged/$(basename "$file")
     if [ -e "$new" ]; then chmod 644 "$new" && mv "$new" "$file"; fi
@@ -258,22 +294,30 @@ The admin token is in secrets/admin_token, and Grafana's password is in .env.
 
 Left to do:
 END
+if [ -n "$domains" ] && ! grep -Fq "domains: [$domains]" $config; then
+    echo "- This script does not edit $config. Unless you have your own certificate,"
+    echo "  its section server needs:$https_keys"
+elif [ -n "$has_left_https" ]; then
+    echo "- This script does not edit $config. Remove http_port and tls from its section server."
+fi
+
 if [ -z "$running" ]; then
     echo "- Put your routes into $config. The gateways no longer read config.yaml."
     echo "- Start the stack: docker compose up --build -d --scale gateway=$(get MIN_NODES)"
-elif [ $# -gt 0 ]; then
-    echo '- Replace nginx, which fails requests for some seconds: docker compose up -d --no-deps nginx'
+elif [ "$old_way" != "$(get COMPOSE_FILE) $(get TRUSTED_PROXIES)" ]; then
+    echo '- Replace nginx and the gateways, which fails requests meanwhile:'
+    echo '  docker compose up -d --no-deps nginx && deploy/rolling.sh'
 else
     echo '- If you have replaced a secret, give it to the gateways: deploy/rolling.sh'
 fi
 
-if ! uses_compose_file $https_yml; then
-    [ -n "$proxies" ] || echo '- There is no HTTPS yet. Run this again with --https or --proxy ADDRESSES.'
-elif [ ! -e secrets/tls/site.pem ]; then
-    cat <<'END'
-- Install a certificate with `deploy/certificate.sh fullchain.pem privkey.pem`, or get one:
-  sudo certbot certonly --webroot -w "$PWD/deploy/nginx" --deploy-hook "$PWD/deploy/certificate.sh" -d DOMAIN
-END
+if [ -n "$domains" ] && [ -n "$proxies" ]; then
+    echo '- Let the proxy pass /.well-known/acme-challenge/ to port 80 without a redirect, or use your own certificate.'
+elif [ -n "$domains" ]; then
+    echo "- Point $domains at this machine, with no AAAA record."
+    echo "  With server.tls.acme, the gateways then accept the terms of Let's Encrypt, and get the certificates."
+elif ! uses_compose_file $https_yml && [ -z "$proxies" ]; then
+    echo '- There is no HTTPS yet. Run this again with --https DOMAIN or --proxy ADDRESSES.'
 fi
 
 if ! grep -Eq '^[^#]*metrics: *"?(admin|off)' $config; then

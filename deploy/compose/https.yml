@@ -1,9 +1,11 @@
-# Lets nginx serve HTTPS, and redirect plain HTTP to it. `deploy/production.sh --https` adds this file to COMPOSE_FILE
-# in .env, and deploy/certificate.sh installs the certificate.
+# For gateways that serve HTTPS. `deploy/production.sh --https DOMAIN` adds this file to COMPOSE_FILE in .env.
 
 services:
   nginx:
-    ports: ["${GATEWAY_BIND:-127.0.0.1}:${HTTPS_PORT:-443}:443"]
-    volumes: ["./secrets/tls:/etc/nginx/tls:ro"]
-    environment:
-      HTTPS_PORT: ${HTTPS_PORT:-443}
+    ports: ["${GATEWAY_BIND:-127.0.0.1}:${GATEWAY_HTTP_PORT:-80}:8081"]  # server.http_port
+
+  gateway:
+    volumes: ["certificates:/var/lib/gateway"]  # server.tls.acme.storage_dir, for a start without Redis
+
+volumes:
+  certificates:

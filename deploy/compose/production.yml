@@ -5,9 +5,6 @@
 services:
   config:
     environment: {SOURCE: config.production.yaml}
-    # The volume may still have the demo's file, and a gateway that started with it would keep /metrics public.
-    healthcheck:
-      test: ["CMD", "cmp", "-s", "/project/config.production.yaml", "/gateway/config.yaml"]
 
   gateway:
     secrets: [jwt_secret, admin_token, cluster_key]
@@ -22,10 +19,13 @@ services:
       CLUSTER_SECRET_KEY_FILE: /run/secrets/cluster_key
       PROMETHEUS_TOKEN_HASH: ${PROMETHEUS_TOKEN_HASH:?run deploy/production.sh}
       REDIS_PASSWORD: ${REDIS_PASSWORD:?run deploy/production.sh}
+      # A gateway that stops closes each connection with its next response. This waits for clients that pause.
+      DRAIN_DELAY_MS: ${DRAIN_DELAY_MS:-15000}
+      OTEL_SAMPLE_RATIO: ${OTEL_SAMPLE_RATIO:-0.01}
       # These are not for the gateways. If env_file passed them on, a change would make `up` replace all at once.
       COMPOSE_FILE: ""
+      GATEWAY_HTTP_PORT: ""
       GRAFANA_PASSWORD: ""
-      HTTPS_PORT: ""
 
   # The example upstreams do whatever a request tells them to, so strangers must not reach them.
   users-service:

@@ -1,4 +1,5 @@
-# Removes the headers that the gateway accepts from a trusted proxy, so that clients cannot forge them.
+# For an nginx of your own that reads HTTP, see docs/operate/load-balancer.md. Docker Compose does not use this file.
+# It removes the headers that the gateway accepts from a trusted proxy, so that clients cannot forge them.
 #
 # Include this file for each location that leads to the gateway, and set X-Forwarded-For, X-Forwarded-Proto and
 # X-Forwarded-Host in the same block: nginx inherits no proxy_set_header or grpc_set_header into a block that has one.

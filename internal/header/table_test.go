@@ -150,21 +150,18 @@ func TestLoadBalancersRemoveURLOverrides(t *testing.T) {
 		}
 	}
 
-	// nginx must set each of them once, in the block that has the first directive for Host.
-	nginxFiles := []struct{ path, module string }{
-		{path: "deploy/nginx/request-headers.inc", module: "proxy"},
-		{path: "deploy/nginx/request-headers.inc", module: "grpc"},
-		{path: "docs/operate/load-balancer.md", module: "proxy"},
-	}
-	for _, file := range nginxFiles {
-		_, block, _ := strings.Cut(read(file.path), file.module+"_set_header host ")
-		block, _, _ = strings.Cut(block, "}")
-		block = strings.Replace(block, "include /etc/nginx/conf.d/remove-headers.inc;",
+	// nginx must set each of them once: in the example's block for proxy_pass, or in the file that it includes. The
+	// page says that grpc_pass needs the same block with grpc_set_header.
+	_, block, _ := strings.Cut(read("docs/operate/load-balancer.md"), "proxy_set_header host ")
+	block, _, _ = strings.Cut(block, "}")
+	for _, directive := range []string{"proxy_set_header", "grpc_set_header"} {
+		lines := strings.ReplaceAll(block, "proxy_set_header", directive)
+		lines = strings.Replace(lines, "include /etc/nginx/conf.d/remove-headers.inc;",
 			read("deploy/nginx/remove-headers.inc"), 1)
 
 		for _, name := range overrides {
-			if line := file.module + "_set_header " + name + " "; strings.Count(block, line) != 1 {
-				t.Errorf("%s, with the file that it includes, must have one line %s", file.path, line)
+			if line := directive + " " + name + " "; strings.Count(lines, line) != 1 {
+				t.Errorf("the nginx example, with remove-headers.inc, must have one line %s", line)
 			}
 		}
 	}

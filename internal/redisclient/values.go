@@ -50,7 +50,7 @@ func (v Values) Lock(ctx context.Context, name string, d time.Duration) (bool, e
 	return err == nil, err
 }
 
-// Extend makes a lock that the caller holds expire after d from now. It does nothing if the lock has already expired.
+// Extend makes a lock expire after d from now. Locks have no owner, so a late call extends the next holder's.
 func (v Values) Extend(ctx context.Context, name string, d time.Duration) error {
 	return v.Client.Expire(ctx, v.lockKey(name), d).Err()
 }

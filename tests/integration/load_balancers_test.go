@@ -5,8 +5,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
+	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -42,7 +45,7 @@ func TestLoadBalancersChooseNodeByUser(t *testing.T) {
 		t.Run(test.program, func(t *testing.T) {
 			t.Parallel()
 			harness.Require(t, "choosing the node by user with "+test.program, test.program)
-			balanced := startBalancedNodes(t)
+			balanced := startBalancedNodes(t, "Configure the gateway")
 			example := documentedExample(t, "operate/load-balancer.md", test.heading, test.program)
 			startProxy(t, balanced.addr, test.complete(balanced.adapt(example)), test.program, test.args...)
 
@@ -50,6 +53,48 @@ func TestLoadBalancersChooseNodeByUser(t *testing.T) {
 			balanced.checkCallersKeepTheirNode()
 		})
 	}
+}
+
+// With the TCP example of docs/operate/load-balancer.md, the nodes get connections in turn, and learn the address of
+// the client, which cannot forge it.
+func TestLoadBalancerPassesTCP(t *testing.T) {
+	t.Parallel()
+	testutil.RequireLinux(t, "several loopback addresses")
+	harness.Require(t, "passing TCP with nginx", "nginx")
+
+	const mainConfig = "daemon off;\nmaster_process off;\npid pid;\nerror_log stderr;\nevents {}\n"
+	balanced := startBalancedNodes(t, "Pass TCP")
+	example := documentedExample(t, "operate/load-balancer.md", "Pass TCP", "nginx")
+	startProxy(t, balanced.addr, loadStreamModule()+mainConfig+balanced.adapt(example), "nginx", nginxArgs()...)
+
+	countByNode := func() map[string]int {
+		counts := map[string]int{}
+		for range 30 {
+			counts[balanced.request(caller{name: "a client", header: "Accept", value: "*/*", address: "127.0.1.1"})]++
+		}
+		return counts
+	}
+
+	if got, want := countByNode(), map[string]int{"0": 10, "1": 10, "2": 10}; !maps.Equal(got, want) {
+		t.Errorf("the nodes have got the requests %v, want %v", got, want)
+	}
+
+	balanced.nodes[0].Stop()
+	testutil.WaitUntilClosed(t, balanced.nodes[0].Addr)
+	if got := countByNode(); got["1"]+got["2"] != 30 {
+		t.Errorf("after node 0 has stopped, the nodes have got the requests %v, want all 30 on the others", got)
+	}
+}
+
+// loadStreamModule returns the directive that loads nginx's stream module, or "" if it is built in. Debian has it in
+// the package libnginx-mod-stream.
+func loadStreamModule() string {
+	options := testutil.Must(exec.Command("nginx", "-V").CombinedOutput())
+	match := regexp.MustCompile(`--modules-path=(\S+).* --with-stream=dynamic`).FindSubmatch(options)
+	if match == nil {
+		return ""
+	}
+	return fmt.Sprintf("load_module %s/ngx_stream_module.so;\n", match[1])
 }
 
 // balancedNodes are three gateways and the address of the load balancer in front of them.
@@ -65,9 +110,9 @@ type balancedNodes struct {
 // caller is a client whose requests must all reach the same node.
 type caller struct{ name, header, value, address string }
 
-// startBalancedNodes starts three nodes as the page says, and makes 80 callers of each of four kinds. Each node names
-// itself in the response header X-Node.
-func startBalancedNodes(t *testing.T) *balancedNodes {
+// startBalancedNodes starts three nodes as the page says below a heading, and makes 80 callers of each of four kinds.
+// Each node names itself in the response header X-Node.
+func startBalancedNodes(t *testing.T, heading string) *balancedNodes {
 	t.Helper()
 	const perKind = 80 // enough that each node has some of each kind, although the hashes differ in each run
 	balanced := &balancedNodes{t: t, addr: testutil.Loopback(testutil.Ports(t, 1)[0])}
@@ -87,7 +132,7 @@ func startBalancedNodes(t *testing.T) *balancedNodes {
 	}
 
 	upstream := harness.StartUpstream(t)
-	example := documentedExample(t, "operate/load-balancer.md", "Configure the gateway", "yaml")
+	example := documentedExample(t, "operate/load-balancer.md", heading, "yaml")
 	server := strings.NewReplacer(
 		"server: {", `server: {host: 127.0.0.1, port: "${NODE_PORT}", drain_delay_ms: 0, `,
 		"10.0.0.5", "127.0.0.1",

@@ -22,6 +22,8 @@ redis: {timeout_ms: 1000}
 defaults:
   breaker: {failures: 5, open_ms: 3600000}
 routes:
+  - path: /ping
+    respond: {status: 200}
   - path: /limited
     upstream: "http://upstream:8080"
     rate_limit: {key_by: global, rate: 1, per: day, burst: 30}
@@ -137,7 +139,7 @@ func (s *stack) testBreaker(t *testing.T) {
 	}
 	waitForBreakers("open", nodes...)
 
-	// nginx is a new client, so each node gives it a trial, and then one each second.
+	// An open breaker still lets a trial through now and then.
 	testutil.Eventually(t, "the breaker refuses a request", func() bool {
 		got := harness.Request(t, "GET", s.nginx+"/failing", "")
 		return got.Status == 503 && strings.Contains(got.Body, "circuit-open")

@@ -3,6 +3,9 @@
 package containers
 
 import (
+	"bufio"
+	"cmp"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -10,65 +13,87 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/moby/moby/api/types/container"
 	"github.com/testcontainers/testcontainers-go"
 	"github.com/testcontainers/testcontainers-go/wait"
+	"go.yaml.in/yaml/v3"
 	"golang.org/x/net/dns/dnsmessage"
 
-	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// withNginxFiles starts nginx as docker-compose.yml does. changes are pairs of old and new text in its files.
-func withNginxFiles(t *testing.T, changes ...string) testcontainers.CustomizeRequestOption {
+// Each party has a loopback address of its own.
+const (
+	local    = "127.0.0.1" // a real gateway, and the address from which nginx connects to it
+	proxy    = "127.0.1.1" // a proxy in front of nginx
+	stranger = "127.0.2.1"
+	customer = "127.0.3.1"
+)
+
+// asInCompose runs nginx with the command, the user and the file systems that docker-compose.yml gives it. dir takes
+// the place of deploy/nginx. It must precede other options that change the host configuration.
+func asInCompose(t *testing.T, dir string) testcontainers.CustomizeRequestOption {
 	t.Helper()
 
-	texts := map[string]string{}
-	for _, path := range testutil.Must(filepath.Glob(harness.Path("deploy/nginx/[^.]*"))) {
-		texts[filepath.Base(path)] = string(testutil.Must(os.ReadFile(path)))
-	}
-
-	for change := range slices.Chunk(changes, 2) {
-		found := false
-		for name, text := range texts {
-			found = found || strings.Contains(text, change[0])
-			texts[name] = strings.ReplaceAll(text, change[0], change[1])
-		}
-		if !found {
-			t.Fatalf("no file in deploy/nginx contains %q, which this test replaces", change[0])
+	var compose struct {
+		Services map[string]struct {
+			Command []string
+			User    string
+			Tmpfs   []string
 		}
 	}
+	if err := yaml.Unmarshal(testutil.Must(os.ReadFile(harness.Path("docker-compose.yml"))), &compose); err != nil {
+		t.Fatal(err)
+	}
+	service := compose.Services["nginx"]
 
-	var files []testcontainers.ContainerFile
-	for name, text := range texts {
-		files = append(files, testcontainers.ContainerFile{
-			Reader:            strings.NewReader(text),
-			ContainerFilePath: "/etc/nginx/conf.d/" + name,
-			FileMode:          0o644,
-		})
+	tmpfs := map[string]string{}
+	for _, mount := range service.Tmpfs {
+		path, options, _ := strings.Cut(mount, ":")
+		tmpfs[path] = options
 	}
 
 	return func(req *testcontainers.GenericContainerRequest) error {
-		req.Files = files
-		req.Cmd = []string{"sh", "/etc/nginx/conf.d/start.sh"}
+		for _, argument := range service.Command {
+			req.Cmd = append(req.Cmd, strings.ReplaceAll(argument, "$$", "$")) // the escape of Compose
+		}
+		req.ConfigModifier = func(config *container.Config) { config.User = service.User }
+		req.HostConfigModifier = func(config *container.HostConfig) {
+			config.Binds = []string{dir + ":/etc/nginx:ro"}
+			config.Tmpfs = tmpfs
+			config.ReadonlyRootfs = true
+			config.CapDrop = []string{"ALL"}
+		}
+		req.WaitingFor = wait.ForExec([]string{"test", "-s", "/run/nginx.pid"})
 		return nil
 	}
 }
 
+// port is one of the three ports that nginx passes on.
+type port struct {
+	number  string // in nginx.conf
+	addr    string // on which nginx listens in the test
+	gateway int    // on which all gateways listen in the test; they differ in their loopback addresses
+}
+
 // nginx is the load balancer of Docker Compose on this machine's loopback interface. The test controls its DNS.
 type nginx struct {
-	t         *testing.T
-	port      string // of all gateways, which differ in their loopback addresses
-	addresses atomic.Pointer[[]string]
+	t                  *testing.T
+	data, plain, admin port
 
 	trustedProxies string // the variable TRUSTED_PROXIES; set it before start
 
-	url, addr, grpcAddr, adminAddr string // set by start
+	addresses atomic.Pointer[[]string] // of the name "nodes"
+	dnsIsDown atomic.Bool              // queries get no answer
+
+	containerID string
+	startupLog  string // has warnings if this machine allows fewer file descriptors than nginx.conf asks for
 }
 
 // newNginx prepares an nginx for gateways with these IP addresses.
@@ -76,41 +101,74 @@ func newNginx(t *testing.T, addresses ...string) *nginx {
 	t.Helper()
 	testutil.RequireLinux(t, "containers on the network of the host")
 
-	n := &nginx{t: t, port: strconv.Itoa(testutil.Ports(t, 1)[0])}
+	newPort := func(number string) port {
+		free := testutil.Ports(t, 2)
+		return port{number: number, addr: testutil.Loopback(free[0]), gateway: free[1]}
+	}
+	n := &nginx{t: t, data: newPort("8080"), plain: newPort("8081"), admin: newPort("9901")}
 	n.resolveTo(addresses...)
 	return n
 }
 
+func (n *nginx) ports() []port { return []port{n.data, n.plain, n.admin} }
+
 // resolveTo changes the addresses of the name "nodes".
 func (n *nginx) resolveTo(addresses ...string) { n.addresses.Store(&addresses) }
 
-// start returns when nginx has looked up the gateways. changes are as for [withNginxFiles]. nginx runs in a container,
-// with the files of deploy/nginx.
+// start returns when nginx has looked up the gateways. changes are pairs of old and new text in nginx.conf.
 func (n *nginx) start(changes ...string) {
 	n.t.Helper()
-	addrs := testutil.Addresses(testutil.Ports(n.t, 3))
-	n.addr = addrs[0]
-	n.url = "http://" + n.addr
-	n.grpcAddr = addrs[1]
-	n.adminAddr = addrs[2]
-
 	resolver, lookups := n.startDNS()
-	changes = append(changes,
-		"127.0.0.11", resolver,
-		"listen 80 ", "listen "+n.addr+" ",
-		"listen 81 ", "listen "+n.grpcAddr+" ",
-		"listen 9901;", "listen "+n.adminAddr+";",
-		"nodes:8080", "nodes:"+n.port,
-		"nodes:9901", "nodes:"+n.port)
 
-	harness.StartContainer(n.t, harness.ComposeImage("nginx"),
-		withNginxFiles(n.t, changes...),
-		testcontainers.WithEnv(map[string]string{"TRUSTED_PROXIES": n.trustedProxies}),
+	changes = append(changes, "127.0.0.11", resolver)
+	for _, port := range n.ports() {
+		changes = append(changes,
+			"listen "+port.number, "listen "+port.addr,
+			"nodes:"+port.number, fmt.Sprint("nodes:", port.gateway))
+	}
+
+	started := harness.StartContainer(n.t, harness.ComposeImage("nginx"),
+		asInCompose(n.t, writeNginxConfig(n.t, changes)),
 		harness.WithHostNetwork(),
-		testcontainers.WithWaitStrategy(wait.ForExec([]string{"test", "-s", "/run/nginx.pid"})))
+		testcontainers.WithEnv(map[string]string{"TRUSTED_PROXIES": n.trustedProxies}))
+	n.containerID = started.GetContainerID()
 
 	// nginx asks again only when it has the first answer.
 	testutil.Eventually(n.t, "nginx has looked up the gateways", func() bool { return lookups.Load() >= 2 })
+	n.startupLog = n.log()
+}
+
+// writeNginxConfig returns a directory with a changed copy of nginx.conf.
+func writeNginxConfig(t *testing.T, changes []string) (dir string) {
+	t.Helper()
+	text := string(testutil.Must(os.ReadFile(harness.Path("deploy/nginx/nginx.conf"))))
+	for change := range slices.Chunk(changes, 2) {
+		if !strings.Contains(text, change[0]) {
+			t.Fatalf("nginx.conf does not contain %q, which this test replaces", change[0])
+		}
+		text = strings.ReplaceAll(text, change[0], change[1])
+	}
+
+	// nginx runs as another user, who must be able to read the file whatever the umask is.
+	dir = t.TempDir()
+	file := filepath.Join(dir, "nginx.conf")
+	if err := cmp.Or(os.WriteFile(file, []byte(text), 0o600), os.Chmod(file, 0o644), os.Chmod(dir, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// log returns what nginx has written since it has started.
+func (n *nginx) log() string {
+	n.t.Helper()
+	return strings.TrimSpace(strings.TrimPrefix(harness.Docker(n.t, "logs", n.containerID), n.startupLog))
+}
+
+// waitForLog waits until nginx has written a text, and returns the lines of its log.
+func (n *nginx) waitForLog(text string) []string {
+	n.t.Helper()
+	testutil.Eventually(n.t, "nginx logs "+text, func() bool { return strings.Contains(n.log(), text) })
+	return strings.Split(n.log(), "\n")
 }
 
 // startDNS answers every query with the current addresses. It returns its own address, and a count of its answers.
@@ -127,7 +185,7 @@ func (n *nginx) startDNS() (addr string, answers *atomic.Int32) {
 				return
 			}
 			var message dnsmessage.Message
-			if err := message.Unpack(packet[:size]); err != nil {
+			if err := message.Unpack(packet[:size]); err != nil || n.dnsIsDown.Load() {
 				continue
 			}
 
@@ -145,74 +203,68 @@ func (n *nginx) startDNS() (addr string, answers *atomic.Int32) {
 	return conn.LocalAddr().String(), answers
 }
 
-// serve lets a handler stand in for the gateway with this IP address.
-func (n *nginx) serve(address string, handler http.Handler) {
-	listener := testutil.Must(net.Listen("tcp", net.JoinHostPort(address, n.port)))
-	server := &http.Server{Handler: handler, Protocols: echoserver.Protocols(), ReadHeaderTimeout: testutil.Timeout}
-	n.t.Cleanup(func() { _ = server.Close() })
-	go func() { _ = server.Serve(listener) }() // always returns an error
+// startGateway starts a real gateway at the address [local], which trusts the same proxies as in docker-compose.yml.
+// serverKeys are added to its server section. Its upstream responds with the client's address and scheme, except that
+// /download never ends.
+func (n *nginx) startGateway(serverKeys ...string) *harness.Node {
+	n.t.Helper()
+	upstream := harness.StartUpstream(n.t)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		_, err := fmt.Fprint(w, r.Header.Get("X-Real-IP"), " ", r.Header.Get("X-Forwarded-Proto"))
+		for r.URL.Path == "/download" && err == nil {
+			_, err = w.Write(make([]byte, 32<<10))
+		}
+	})
+
+	serverKeys = append(serverKeys,
+		"drain_delay_ms: 0",
+		fmt.Sprint("http_port: ", n.plain.gateway),
+		"http_redirect: false",
+		"proxy_protocol: true",
+		"trusted_proxies: ["+local+", "+n.trustedProxies+"]")
+
+	return harness.Start(n.t, harness.Config{
+		Port:      n.data.gateway,
+		AdminPort: n.admin.gateway,
+		Server:    strings.Join(serverKeys, ", "),
+		Upstream:  upstream.URL,
+		Sections:  `routes: [{path: "/*", upstream: "${UPSTREAM}", max_body_bytes: 1024}]`,
+	}.YAML())
 }
 
-// request is one of the kinds of requests that default.conf tells apart.
-type request struct {
-	name, method, body, contentType string
-	isHTTP2, isChunked              bool
-}
-
-// requestsOfEachKind returns a request for each way in which nginx can forward one. A GET without a body uses the pool
-// of connections, gRPC uses HTTP/2, and all others get a new connection. The exact sizes of the bodies do not matter.
-func requestsOfEachKind() []request {
-	return []request{
-		{name: "GET", method: "GET"},
-		{name: "GET over HTTP/2", method: "GET", isHTTP2: true},
-		{name: "GET with a body", method: "GET", body: strings.Repeat("g", 200_000)},
-		{name: "small POST", method: "POST", body: strings.Repeat("s", 9_999)},
-		{name: "small POST over HTTP/2", method: "POST", body: strings.Repeat("s", 9_999), isHTTP2: true},
-		{name: "large POST", method: "POST", body: strings.Repeat("l", 200_000)},
-		{name: "chunked POST", method: "POST", body: strings.Repeat("c", 200_000), isChunked: true},
-		{
-			name:      "streamed POST over HTTP/2",
-			method:    "POST",
-			body:      strings.Repeat("c", 200_000),
-			isChunked: true,
-			isHTTP2:   true,
-		},
-		{name: "gRPC", method: "POST", body: "\x00\x00\x00\x00\x01g", contentType: "application/grpc", isHTTP2: true},
-	}
-}
-
-// send sends the request from a loopback address, on a new connection. headers alternate between names and values.
-func (r request) send(t *testing.T, from, url string, headers ...string) (resp *http.Response, body string) {
+// dial opens a connection to nginx from a loopback address. It stays open until the test ends.
+func (p port) dial(t *testing.T, from string) net.Conn {
 	t.Helper()
-
-	var content io.Reader = strings.NewReader(r.body)
-	if r.isChunked {
-		content = io.NopCloser(content) // hides the length
-	}
-	req := testutil.Must(http.NewRequestWithContext(t.Context(), r.method, url, content))
-	if r.contentType != "" {
-		req.Header.Set("Content-Type", r.contentType)
-	}
-	for i := 0; i < len(headers); i += 2 {
-		req.Header[headers[i]] = []string{headers[i+1]}
-	}
-
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
-	transport := &http.Transport{DialContext: dialer.DialContext, Protocols: new(http.Protocols)}
-	transport.Protocols.SetHTTP1(!r.isHTTP2)
-	transport.Protocols.SetUnencryptedHTTP2(r.isHTTP2)
-	defer transport.CloseIdleConnections()
-
-	resp, err := transport.RoundTrip(req)
+	conn, err := dialer.DialContext(t.Context(), "tcp", p.addr)
 	if err != nil {
-		t.Errorf("%s: %v", r.name, err)
-		return &http.Response{}, ""
+		t.Fatalf("port %s: %v", p.number, err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+
+	_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
+	return conn
+}
+
+// send sends the text of a request on a new connection, which stays open. The status is 0 if there is no response.
+func (p port) send(t *testing.T, from, request string) (status int, body string) {
+	t.Helper()
+	conn := p.dial(t, from)
+	_, _ = io.WriteString(conn, request) // if this fails, so does the read
+	return readResponse(conn)
+}
+
+// readResponse returns the status 0 and the text of the error if there is no complete response.
+func readResponse(conn net.Conn) (status int, body string) {
+	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		return 0, err.Error()
 	}
 	defer resp.Body.Close()
 
 	text, err := io.ReadAll(resp.Body)
 	if err != nil {
-		t.Errorf("%s: %v", r.name, err)
+		return 0, err.Error()
 	}
-	return resp, string(text)
+	return resp.StatusCode, string(text)
 }

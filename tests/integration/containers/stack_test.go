@@ -3,6 +3,8 @@
 package containers
 
 import (
+	"net/http"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -25,6 +27,7 @@ type stack struct {
 	network *testcontainers.DockerNetwork
 
 	nginx      string // is the URL of the load balancer
+	nginxIP    string // is the load balancer's address in the network; empty: there is none
 	upstreamIP string // is the upstream's address in the network
 	redis      testcontainers.Container
 	gateways   []testcontainers.Container
@@ -44,7 +47,8 @@ func newStack(t *testing.T) *stack {
 	return &stack{t: t, network: private}
 }
 
-// startStack returns when the gateways have formed a cluster and use Redis.
+// startStack returns when the gateways have formed a cluster and use Redis, and nginx knows all of them. config must
+// have the route /ping.
 func startStack(t *testing.T, config string) *stack {
 	t.Helper()
 	s := newStack(t)
@@ -53,12 +57,13 @@ func startStack(t *testing.T, config string) *stack {
 
 	s.startRedis()
 	s.startUpstream(echoImage)
+	s.startNginx() // before the gateways, which must know its address
 	for range 3 {
 		s.startGateway(gatewayImage, config)
 	}
 	harness.WaitForMembers(t, s.nodes)
 	harness.WaitForRedis(t, s.nodes...)
-	s.startNginx()
+	s.waitForNginx()
 	return s
 }
 
@@ -109,14 +114,16 @@ func (s *stack) addressOf(container testcontainers.Container) string {
 func (s *stack) startGateway(image, config string) {
 	s.t.Helper()
 	ports := testutil.Ports(s.t, 2)
-	gateway := s.start("gateway", image,
+	gateway := s.start("nodes", image, // the name that nginx looks up
 		testcontainers.WithEnv(map[string]string{
 			"ADMIN_HOST":         "0.0.0.0",
 			"ADMIN_TOKEN":        adminToken,
 			"REDIS_ADDR":         "redis:6379",
 			"CLUSTER_BIND":       "0.0.0.0:7946",
-			"CLUSTER_JOIN":       "gateway:7946",
+			"CLUSTER_JOIN":       "nodes:7946",
 			"CLUSTER_SECRET_KEY": "a-gossip-key-that-only-this-test-uses",
+			"PROXY_PROTOCOL":     strconv.FormatBool(s.nginxIP != ""),
+			"TRUSTED_PROXIES":    s.nginxIP,
 		}),
 		testcontainers.WithFiles(testcontainers.ContainerFile{
 			Reader:            strings.NewReader(config),
@@ -136,14 +143,28 @@ func (s *stack) startGateway(image, config string) {
 func (s *stack) startNginx() {
 	s.t.Helper()
 	port := testutil.Ports(s.t, 1)[0]
-	s.start("nginx", harness.ComposeImage("nginx"),
-		withNginxFiles(s.t, "nodes:", "gateway:"), // this stack has only one network
-		harness.WithPort("80/tcp", port),
-		testcontainers.WithWaitStrategy(wait.ForHTTP("/ready").WithPort("80/tcp")))
+	balancer := s.start("nginx", harness.ComposeImage("nginx"),
+		asInCompose(s.t, harness.Path("deploy/nginx")),
+		harness.WithPort("8080/tcp", port))
+
 	s.nginx = "http://" + testutil.Loopback(port)
+	s.nginxIP = s.addressOf(balancer)
 }
 
-// send sends requests through nginx, one after the other, and counts the responses by status.
+// waitForNginx returns when nginx has passed a connection to each gateway.
+func (s *stack) waitForNginx() {
+	s.t.Helper()
+	client := harness.Client{Timeout: testutil.Timeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	for _, node := range s.nodes {
+		testutil.Eventually(s.t, "nginx knows "+node.Addr, func() bool {
+			_, _ = client.Send(s.t.Context(), "GET", s.nginx+"/ping", "") // fails until nginx knows a gateway
+			return node.Metrics().Sum("http_requests_total", `route="/ping"`) > 0
+		})
+	}
+}
+
+// send sends requests through nginx, one after the other, and counts the responses by status. Each request has a new
+// connection, so the gateways get them in turn.
 func (s *stack) send(t *testing.T, requests int, path string) map[int]int {
 	t.Helper()
 	statuses := map[int]int{}

@@ -127,7 +127,7 @@ rolling: 2 of 2: waiting up to 140 s for the requests, streams and WebSockets of
 	}
 }
 
-// Git for Windows converts line endings by default, and the shell in nginx's container cannot run such a script.
+// Git for Windows converts line endings by default, and a shell cannot run such a script.
 func TestCheckoutOnWindowsHasUnixLineEndings(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "a checkout as on Windows", "git")
@@ -140,7 +140,7 @@ func TestCheckoutOnWindowsHasUnixLineEndings(t *testing.T) {
 	}
 
 	// These files are a sample. .gitattributes must override core.autocrlf for them.
-	for _, name := range []string{"deploy/nginx/start.sh", "deploy/rolling.sh", "deploy/Dockerfile", "Makefile"} {
+	for _, name := range []string{"deploy/production.sh", "deploy/rolling.sh", "deploy/Dockerfile", "Makefile"} {
 		if text := testutil.Must(os.ReadFile(filepath.Join(dir, name))); slices.Contains(text, '\r') {
 			t.Errorf("%s has carriage returns", name)
 		}

@@ -82,7 +82,6 @@ func TestProductionScriptSetsPermissions(t *testing.T) {
 		"secrets/admin_token":    0o644,
 		"secrets/cluster_key":    0o644,
 		"secrets/keys":           0o755,
-		"secrets/tls":            0o755,
 	} {
 		if got := testutil.Must(os.Stat(filepath.Join(repo.dir, name))).Mode().Perm(); got != want {
 			t.Errorf("%s has the mode %v, want %v", name, got, want)
@@ -103,13 +102,13 @@ func TestProductionScriptOpensThePortsOnlyForHTTPS(t *testing.T) {
 			want:     map[string]string{"COMPOSE_FILE": productionFiles, "GATEWAY_BIND": ""},
 		},
 		{
-			name:     "HTTPS at nginx",
-			commands: "deploy/production.sh --https",
-			want:     map[string]string{"COMPOSE_FILE": httpsFiles, "GATEWAY_BIND": "0.0.0.0", "GATEWAY_PORT": "80"},
+			name:     "HTTPS",
+			commands: "deploy/production.sh --https a.example.com",
+			want:     map[string]string{"COMPOSE_FILE": httpsFiles, "GATEWAY_BIND": "0.0.0.0", "GATEWAY_PORT": "443"},
 		},
 		{
 			name:     "a later run without an argument keeps HTTPS",
-			commands: "deploy/production.sh --https && deploy/production.sh",
+			commands: "deploy/production.sh --https a.example.com && deploy/production.sh",
 			want:     map[string]string{"COMPOSE_FILE": httpsFiles, "GATEWAY_BIND": "0.0.0.0"},
 		},
 		{
@@ -134,21 +133,37 @@ func TestProductionScriptOpensThePortsOnlyForHTTPS(t *testing.T) {
 			want: map[string]string{"GATEWAY_BIND": "", "TRUSTED_PROXIES": "172.28.0.1"},
 		},
 		{
-			name:     "a proxy replaces HTTPS at nginx",
-			commands: "deploy/production.sh --https && deploy/production.sh --proxy 10.0.0.5",
+			name:     "a proxy replaces HTTPS",
+			commands: "deploy/production.sh --https a.example.com && deploy/production.sh --proxy 10.0.0.5",
 			want:     map[string]string{"COMPOSE_FILE": productionFiles, "GATEWAY_PORT": ""},
 		},
 		{
-			// The script removes only port 80, which it sets itself for --https.
+			// The script removes only port 443, which it sets itself for --https.
 			name: "a proxy that replaces HTTPS keeps a port of the operator",
-			commands: "echo GATEWAY_PORT=18080 > .env && deploy/production.sh --https && " +
+			commands: "echo GATEWAY_PORT=18080 > .env && deploy/production.sh --https a.example.com && " +
 				"deploy/production.sh --proxy 10.0.0.5",
 			want: map[string]string{"GATEWAY_PORT": "18080"},
 		},
 		{
-			name:     "HTTPS at nginx replaces a proxy",
-			commands: "deploy/production.sh --proxy localhost && deploy/production.sh --https",
+			name:     "HTTPS replaces a proxy",
+			commands: "deploy/production.sh --proxy localhost && deploy/production.sh --https a.example.com",
 			want:     map[string]string{"COMPOSE_FILE": httpsFiles, "GATEWAY_BIND": "0.0.0.0", "TRUSTED_PROXIES": ""},
+		},
+		{
+			name:     "a proxy that forwards over HTTPS",
+			commands: "deploy/production.sh --proxy 10.0.0.5 --https a.example.com",
+			want:     map[string]string{"COMPOSE_FILE": httpsFiles, "TRUSTED_PROXIES": "10.0.0.5"},
+		},
+		{
+			name:     "such a proxy on this machine keeps the ports closed",
+			commands: "deploy/production.sh --https a.example.com --proxy localhost",
+			want:     map[string]string{"GATEWAY_BIND": "", "TRUSTED_PROXIES": "172.28.0.1"},
+		},
+		{
+			name: "HTTPS alone replaces such a proxy too",
+			commands: "deploy/production.sh --https a.example.com --proxy localhost && " +
+				"deploy/production.sh --https a.example.com",
+			want: map[string]string{"COMPOSE_FILE": httpsFiles, "GATEWAY_BIND": "0.0.0.0", "TRUSTED_PROXIES": ""},
 		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -162,17 +177,61 @@ func TestProductionScriptOpensThePortsOnlyForHTTPS(t *testing.T) {
 	}
 }
 
+func TestProductionScriptWritesTheDomainsOnlyToANewFile(t *testing.T) {
+	t.Parallel()
+	repo := newClone(t)
+
+	repo.mustRun("deploy/production.sh --https a.example.com xn--bcher-kva.example")
+
+	written := repo.read("config.production.yaml")
+	if want := `domains: ["a.example.com", "xn--bcher-kva.example"]`; !strings.Contains(written, want) {
+		t.Errorf("config.production.yaml lacks %s:\n%s", want, written)
+	}
+
+	output := repo.mustRun("deploy/production.sh --https b.example.com")
+
+	if got := repo.read("config.production.yaml"); got != written {
+		t.Errorf("a second run has edited config.production.yaml:\n%s", got)
+	}
+	if want := `domains: ["b.example.com"]`; !strings.Contains(output, want) {
+		t.Errorf("the output does not ask for %s:\n%s", want, output)
+	}
+}
+
+func TestProductionScriptRefusesAWrongDomain(t *testing.T) {
+	t.Parallel()
+	repo := newClone(t)
+	before := repo.files()
+
+	for _, domain := range []string{
+		"", "localhost", "*.example.com", "https://example.com", "example.com:443", "example.com.", "API.example.com",
+		"192.0.2.1", "a..example.com", "-a.example.com", "a_b.example.com", "bücher.example",
+		"a.example.com,b.example.com", "a.example.com\nb.example.com", `a.example.com"]`,
+		strings.Repeat("a", 64) + ".example.com", strings.Repeat("a.", 130) + "com",
+	} {
+		output, err := repo.run("deploy/production.sh --https ok.example.com '" + domain + "'")
+
+		if err == nil || !strings.Contains(output, "got '"+domain+"'") {
+			t.Errorf("%q: got the error %v and this output, want a failure that names it:\n%s", domain, err, output)
+		}
+	}
+
+	if after := repo.files(); !maps.Equal(after, before) {
+		t.Errorf("the files were\n%q\nand are\n%q", before, after)
+	}
+}
+
 func TestProductionScriptChangesNothingInASecondRun(t *testing.T) {
 	t.Parallel()
 	repo := newClone(t)
-	repo.mustRun("deploy/production.sh --https")
+	repo.mustRun("deploy/production.sh --https a.example.com")
 	// The operator edits the files. A first run would refuse a JWT_SECRET in .env, but a later one must not.
 	repo.mustRun("echo '# edited' | tee -a config.production.yaml docker-compose.override.yml .env")
 	repo.mustRun("echo JWT_SECRET=for-another-service >> .env")
 	before := repo.files()
 
 	// The stack is running by now, and Redis has data.
-	repo.mustRun("VOLUMES=shop_redis-data RUNNING=shop deploy/production.sh --https")
+	repo.mustRun("VOLUMES=shop_redis-data RUNNING=shop deploy/production.sh --https a.example.com")
 
 	if after := repo.files(); !maps.Equal(after, before) {
 		t.Errorf("the files were\n%q\nand are\n%q", before, after)
@@ -196,7 +255,7 @@ TRUSTED_PROXIES=10.0.0.5
 	repo.write("secrets/cluster_key", "my-gossip-key")
 
 	// Docker has volumes of Redis and Grafana from an earlier run.
-	output := repo.mustRun("VOLUMES='shop_redis-data shop_grafana-data' deploy/production.sh --https")
+	output := repo.mustRun("VOLUMES='shop_redis-data shop_grafana-data' deploy/production.sh --https a.example.com")
 
 	for name, want := range map[string]string{
 		"secrets/cluster_key":   "my-gossip-key",
@@ -254,17 +313,37 @@ func TestProductionScriptSaysWhatIsLeftToDo(t *testing.T) {
 			dontWant: "/metrics is public",
 		},
 		{
-			name:     "without a certificate",
-			command:  "deploy/production.sh --https",
-			want:     "sudo certbot certonly",
+			name:     "with HTTPS",
+			command:  "deploy/production.sh --https a.example.com",
+			want:     `Point "a.example.com" at this machine`,
+			dontWant: "does not edit",
+		},
+		{
+			name:     "the domain leads to a proxy",
+			command:  "deploy/production.sh --https a.example.com --proxy 10.0.0.5",
+			want:     "pass /.well-known/acme-challenge/ to port 80",
+			dontWant: "at this machine",
+		},
+		{
+			name:     "a proxy replaces HTTPS",
+			given:    "deploy/production.sh --https a.example.com",
+			command:  "deploy/production.sh --proxy 10.0.0.5",
+			want:     "Remove http_port and tls",
 			dontWant: "There is no HTTPS yet",
 		},
 		{
-			// The command with --scale starts the whole stack. Here only nginx needs to be replaced.
+			name:     "another domain needs only a reload",
+			given:    "deploy/production.sh --https a.example.com",
+			command:  "RUNNING=shop deploy/production.sh --https a.example.com b.example.com",
+			want:     `domains: ["a.example.com", "b.example.com"]`,
+			dontWant: "--no-deps nginx",
+		},
+		{
+			// The command with --scale would replace all gateways at once.
 			name:     "a stack that runs must not replace all gateways at once",
 			given:    "deploy/production.sh",
 			command:  "RUNNING=shop deploy/production.sh --proxy localhost",
-			want:     "docker compose up -d --no-deps nginx",
+			want:     "docker compose up -d --no-deps nginx && deploy/rolling.sh",
 			dontWant: "--scale",
 		},
 		{
@@ -308,6 +387,11 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 			name:    "an unknown argument",
 			command: "deploy/production.sh --tls",
 			want:    "usage: ",
+		},
+		{
+			name:    "HTTPS without a domain",
+			command: "deploy/production.sh --https --proxy 10.0.0.5",
+			want:    "usage: deploy/production.sh [--https DOMAIN...]",
 		},
 		{
 			name:    "a proxy without an address",
@@ -411,7 +495,7 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 		{
 			// Its containers have public secrets, and must not end up behind an open port.
 			name:    "the demo is running",
-			command: "RUNNING=shop deploy/production.sh --https",
+			command: "RUNNING=shop deploy/production.sh --https a.example.com",
 			want:    "the demo is running",
 		},
 		{
@@ -444,7 +528,7 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 		},
 		{
 			name:    "the environment would hide the production files",
-			command: "COMPOSE_FILE=docker-compose.yml deploy/production.sh --https",
+			command: "COMPOSE_FILE=docker-compose.yml deploy/production.sh --https a.example.com",
 			want:    "this shell has COMPOSE_FILE",
 		},
 		{

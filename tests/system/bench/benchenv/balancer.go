@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -13,7 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// Balancer is an nginx in front of the nodes, with the configuration in deploy/nginx.
+// Balancer is an nginx in front of the nodes, with deploy/nginx/nginx.conf. It passes on TCP connections.
 type Balancer struct {
 	Addr string // host:port
 
@@ -22,8 +23,8 @@ type Balancer struct {
 	process *harness.Process
 }
 
-// StartBalancer starts a load balancer for the nodes that run. Only benchmarks that `go test` runs can call it, because
-// it finds deploy/nginx relative to their folder.
+// StartBalancer starts a load balancer for the nodes that run. They need server.proxy_protocol, and 127.0.0.1 in
+// server.trusted_proxies.
 func (c *Cluster) StartBalancer() {
 	c.TB.Helper()
 	b := &Balancer{
@@ -48,48 +49,49 @@ func (b *Balancer) SetNodes(nodes []string) {
 	b.process.Signal(syscall.SIGHUP)
 }
 
-// write adapts the configuration in deploy/nginx: the nodes are a list instead of a name in Docker's
-// DNS. nginx never takes a node out of this list.
+// write adapts nginx.conf: the nodes are a list instead of a name in Docker's DNS. Only the data port is used.
 func (b *Balancer) write(nodes []string) {
 	b.tb.Helper()
-	file, err := os.ReadFile(harness.Path("deploy/nginx/default.conf"))
-	if err != nil {
-		b.tb.Fatal(err)
-	}
+	text := string(testutil.Must(os.ReadFile(harness.Path("deploy/nginx/nginx.conf"))))
+
+	// Each server with the name becomes one server for each node, with the same parameters.
 	var servers strings.Builder
 	for _, node := range nodes {
-		fmt.Fprintf(&servers, "server %s max_fails=0; ", node)
+		fmt.Fprintf(&servers, "server %s${1}; ", node)
 	}
-	// This file includes another one by its path in the container.
-	headers := testutil.Must(os.ReadFile(harness.Path("deploy/nginx/request-headers.inc")))
-	text := strings.ReplaceAll(string(file), "include /etc/nginx/conf.d/request-headers.inc;", string(headers))
-	text = strings.ReplaceAll(text, "/etc/nginx/conf.d", harness.Path("deploy/nginx"))
+	text = regexp.MustCompile(`server nodes:\d+ resolve(.*);`).ReplaceAllString(text, servers.String())
+
+	unused := testutil.Addresses(testutil.Ports(b.tb, 2))
 	for _, change := range [][2]string{
-		{"resolver 127.0.0.11 valid=1s ipv6=off;", ""},
-		{"limit_conn clients 1024;", ""}, // all load comes from one address
-		{"listen 80 default_server", "listen " + b.Addr},
-		{"listen 81 ", "listen " + testutil.Loopback(testutil.Ports(b.tb, 1)[0]) + " "},
-		{"server nodes:8080 resolve max_fails=0;", servers.String()},
-		{"nodes:8080", "gateway"},
-		// What start.sh writes without variables.
-		{"include /run/settings.inc;", `geo $from_proxy {} map "" $https_port {}`},
-		{"include /run/https.inc;", ""},
-		// The benchmarks do not need these, and an older nginx does not know them.
-		{"http2 on;", ""},
-		{"proxy_pass_trailers on;", ""},
+		{"listen 8080", "listen " + b.Addr},
+		{"listen 8081", "listen " + unused[0]},
+		{"listen 9901", "listen " + unused[1]},
+		{"pid /run/nginx.pid;", "pid nginx.pid;"},
+		{"include /run/proxies;", "127.0.0.1 1;"}, // the load stands for many clients, but has one address
+
+		// Many machines allow fewer file descriptors than a container gets.
+		{"worker_rlimit_nofile 65536;", "worker_rlimit_nofile 16384;"},
+		{"worker_connections 58000;", "worker_connections 16384;"},
 	} {
 		if !strings.Contains(text, change[0]) {
-			b.tb.Fatalf("deploy/nginx/default.conf does not contain %q", change[0])
+			b.tb.Fatalf("deploy/nginx/nginx.conf does not contain %q", change[0])
 		}
 		text = strings.ReplaceAll(text, change[0], change[1])
 	}
-	text = `
-worker_processes 1; daemon off; pid nginx.pid; error_log stderr warn; worker_rlimit_nofile 16384;
-events { worker_connections 8192; }
-http {
-  client_body_temp_path t1; proxy_temp_path t2; fastcgi_temp_path t3; uwsgi_temp_path t4; scgi_temp_path t5;
-  upstream gateway { ` + servers.String() + "}\n" + text + "}\n"
+
+	text = loadStreamModule() + text
 	if err := os.WriteFile(filepath.Join(b.dir, "nginx.conf"), []byte(text), 0o600); err != nil {
 		b.tb.Fatal(err)
 	}
+}
+
+// loadStreamModule returns the directive that loads the stream module, or "" if nginx has it built in. Debian has it in
+// the package libnginx-mod-stream.
+func loadStreamModule() string {
+	options := testutil.Must(exec.Command("nginx", "-V").CombinedOutput())
+	match := regexp.MustCompile(`--modules-path=(\S+).* --with-stream=dynamic`).FindSubmatch(options)
+	if match == nil {
+		return ""
+	}
+	return fmt.Sprintf("load_module %s/ngx_stream_module.so;\n", match[1])
 }

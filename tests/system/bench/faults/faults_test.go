@@ -148,6 +148,7 @@ func redisFaults() []fault {
 func nodeFaults() []fault {
 	return []fault{
 		{
+			// nginx reads no requests, so it cannot send any again, not even a GET.
 			name:     "node killed",
 			duration: 6 * second,
 			guarantee: guarantee{
@@ -160,8 +161,8 @@ func nodeFaults() []fault {
 			undo:   func(t *testbed) { t.StartNode(last) },
 		},
 		{
-			// nginx must not retry requests that the node has received. They wait, and get a 504 if
-			// their timeout is over when the node resumes.
+			// The kernel still accepts connections for the node, so nginx keeps passing them on. Their requests wait.
+			// Those that the node had begun get a 504 from it, if their timeout is over when it resumes.
 			name:     "node paused for 10 s",
 			duration: 10 * second,
 			guarantee: guarantee{

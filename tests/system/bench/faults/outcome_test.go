@@ -175,7 +175,8 @@ func (t *table) String() string {
 	var report results.Report
 	report.AddParagraph("# Faults")
 	report.AddParagraph("%sNodes, Redis, nginx, upstreams and load share the cores.", t.conditions)
-	report.AddParagraph("Three gateways behind nginx, one Redis, three upstreams. "+
+	report.AddParagraph("Three gateways behind an nginx that passes TCP, one Redis, three upstreams. "+
+		"Each request has a new connection. "+
 		"The load is %d requests per second unless an operation needs more. A sixth are POSTs. "+
 		"A third is sent by two users at twice the rate of their limit, R = %d per second and B = %d.",
 		defaultRate, userRate, userBurst)

@@ -78,7 +78,7 @@ func startTestbed(tb testing.TB, needs setup) *testbed {
 // commonConfig returns what all nodes have in common. It starts the servers that only this configuration refers to.
 func (t *testbed) commonConfig() harness.Config {
 	common := harness.Config{
-		Server:       `trusted_proxies: ["127.0.0.1"]`,
+		Server:       `proxy_protocol: true, trusted_proxies: ["127.0.0.1"]`, // nginx, and the load as a proxy
 		RedisTimeout: 50,
 	}
 	if t.collector != nil {
@@ -211,7 +211,8 @@ func (t *testbed) exhaustDescriptors() {
 	for range fewDescriptors * 5 / 8 {
 		t.slowRequests.Go(func() {
 			if resp, err := client.Send(context.Background(), http.MethodGet, url, ""); resp.Status != http.StatusOK {
-				t.slowFailure.Store(new(fmt.Sprintf("a slow request failed: status %d, error %v", resp.Status, err)))
+				failure := fmt.Sprintf("a slow request failed: status %d, %q, error %v", resp.Status, resp.Body, err)
+				t.slowFailure.Store(&failure)
 			}
 		})
 	}

@@ -29,6 +29,7 @@ func (s *stack) testAdminPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	browser := &adminClient{t: t, url: s.adminURL, http: &http.Client{Jar: jar}}
+	browser.http.Transport = &http.Transport{DisableKeepAlives: true} // so that each request goes to the next gateway
 
 	browser.logIn()
 

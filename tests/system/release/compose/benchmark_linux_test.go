@@ -21,12 +21,11 @@ var (
 	resultsFile = flag.String("results", "", "`file` in which BenchmarkStack replaces the table")
 )
 
-// leastGain is the smallest allowed ratio of GET requests per second with the pool to those without it. About 1.9 has
-// been measured, and the rest is slack for noise.
-const leastGain = 1.7
+// leastPostShare is the smallest allowed ratio of small POSTs per second to GETs.
+const leastPostShare = 0.85
 
-// BenchmarkStack compares the included nginx file with one that has no connection pool. It fails if the pool gains less
-// than leastGain for GET requests.
+// BenchmarkStack measures GETs, small POSTs, and GETs that each have a new connection. It fails if the POSTs reach less
+// than leastPostShare.
 func BenchmarkStack(b *testing.B) {
 	requireDocker(b)
 	run := results.Begin(b, *resultsFile, "make bench-stack")
@@ -38,46 +37,49 @@ func BenchmarkStack(b *testing.B) {
 	}
 
 	stack := startStackForBenchmark(b)
+	headers := " /api/users/1 HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer " + harness.Token(b, "ann") + "\r\n"
+	send := func(request string, newConnections bool) benchenv.Latency {
+		message := []byte(request)
+		return benchenv.Load{
+			Addrs:          []string{strings.TrimPrefix(stack.URL, "http://")},
+			Duration:       duration,
+			NewConnections: newConnections,
+			Request:        func(int) []byte { return message },
+		}.Run(b)
+	}
+	get := "GET" + headers + "\r\n"
+	post := "POST" + headers + "Content-Length: 500\r\n\r\n" + strings.Repeat("x", 500)
+
+	send(get, false) // the first requests cost more
+	var gets, posts, connects []benchenv.Latency
+	for range rounds {
+		gets = append(gets, send(get, false))
+		posts = append(posts, send(post, false))
+		connects = append(connects, send(get, true))
+	}
+
+	rate := func(l benchenv.Latency) float64 { return l.PerSecond }
+	p99 := func(l benchenv.Latency) float64 { return benchenv.Milliseconds(l.P99) }
+	shareOf := func(runs []benchenv.Latency) float64 {
+		return results.SpreadOf(runs, rate).Median / results.SpreadOf(gets, rate).Median
+	}
+
 	report := &results.Report{Progress: os.Stdout}
 	report.AddParagraph("%s%s.", run.Conditions, stack.exec("nginx", "nginx -v 2>&1"))
-	report.BeginTable("Request", "Requests/s without a pool", "as included", "Ratio",
-		"p99 without a pool", "as included")
+	report.BeginTable("Request", "Requests/s", "Ratio to GET", "p99")
+	addRow := func(name string, runs []benchenv.Latency) {
+		report.AddRow(name,
+			results.SpreadOf(runs, rate).Format("%.0f"),
+			fmt.Sprintf("%.2f", shareOf(runs)),
+			fmt.Sprintf("%.0f ms", results.SpreadOf(runs, p99).Median))
+	}
+	addRow("GET", gets)
+	addRow("POST of 500 bytes", posts)
+	addRow("GET on a new connection", connects)
 
-	headers := " /api/users/1 HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer " + harness.Token(b, "ann") + "\r\n"
-	for _, workload := range []struct{ name, request string }{
-		{"GET", "GET" + headers + "\r\n"},
-		{"POST of 500 bytes", "POST" + headers + "Content-Length: 500\r\n\r\n" + strings.Repeat("x", 500)},
-	} {
-		request := []byte(workload.request)
-		load := benchenv.Load{
-			Addrs:    []string{stack.address(stack.containers("nginx")[0]) + ":80"},
-			Duration: duration,
-			Request:  func(int) []byte { return request },
-		}
-		load.Run(b) // the first requests cost more
-
-		var without, with []benchenv.Latency
-		for range rounds {
-			stack.useNginxFile("testdata/without-pool.conf")
-			without = append(without, load.Run(b))
-			stack.useNginxFile(harness.Path("deploy/nginx/default.conf"))
-			with = append(with, load.Run(b))
-		}
-
-		rate := func(l benchenv.Latency) float64 { return l.PerSecond }
-		p99 := func(l benchenv.Latency) float64 { return benchenv.Milliseconds(l.P99) }
-		gain := results.SpreadOf(with, rate).Median / results.SpreadOf(without, rate).Median
-		report.AddRow(workload.name,
-			results.SpreadOf(without, rate).Format("%.0f"),
-			results.SpreadOf(with, rate).Format("%.0f"),
-			fmt.Sprintf("%.2f", gain),
-			fmt.Sprintf("%.0f ms", results.SpreadOf(without, p99).Median),
-			fmt.Sprintf("%.0f ms", results.SpreadOf(with, p99).Median))
-
-		// nginx uses the pool only for GET and HEAD, and one short round is too noisy for a bound.
-		if workload.name == "GET" && gain < leastGain && !testing.Short() {
-			b.Errorf("the pool gives %.2f times the requests, want at least %.1f", gain, leastGain)
-		}
+	// One short round is too noisy for a bound.
+	if share := shareOf(posts); share < leastPostShare && !testing.Short() {
+		b.Errorf("POSTs reach %.2f times the rate of GETs, want at least %.2f", share, leastPostShare)
 	}
 	run.PublishSections(map[string]string{"stack": report.String()})
 }
@@ -100,21 +102,4 @@ func startStackForBenchmark(b *testing.B) *stack {
 	s.compose("up", "--build", "-d", "--scale", "gateway=3", "users-service", "gateway", "nginx")
 	s.waitForNginx()
 	return s
-}
-
-// useNginxFile returns when clients are served only by a worker with this file as its default.conf.
-func (s *stack) useNginxFile(path string) {
-	s.t.Helper()
-	// The admin port has another nginx, whose worker stays.
-	workers := func() []string {
-		return strings.Fields(s.exec("nginx", "ps | awk '/nginx: [w]orker/ { print $1 }'"))
-	}
-
-	before := workers()
-	s.write("deploy/nginx/default.conf", string(testutil.Must(os.ReadFile(path))))
-	s.exec("nginx", "nginx -s reload")
-	testutil.Eventually(s.t, "nginx has replaced its worker", func() bool {
-		now := workers()
-		return len(now) == len(before) && !containsAll(now, before)
-	})
 }

@@ -34,13 +34,14 @@ var prepareBuild = sync.OnceValue(func() error {
 	// A busy machine needs longer than the shipped health checks allow. Each check costs a lot of CPU time, so there
 	// are none where no test waits for them.
 	stages = strings.NewReplacer(
-		"COPY --from=build /", "COPY ",
+		"--from=build /", "",
 		"FROM scratch AS without-config\n", "FROM scratch AS without-config\nLABEL "+testLabel+"=\n",
 		"--interval=5s --timeout=3s --start-period=10s", "--interval=2s --timeout=60s --start-period=10m",
 		"--interval=5s --timeout=3s --start-period=5s", "--interval=1h",
 	).Replace(stages)
 
-	const script = `mkdir -p "$0/etc/ssl/certs" "$0/deploy" && touch "$0/etc/ssl/certs/ca-certificates.crt" &&
+	const script = `mkdir -p "$0/etc/ssl/certs" "$0/deploy" "$0/out/storage" &&
+		touch "$0/etc/ssl/certs/ca-certificates.crt" &&
 		cp config.yaml "$0" && printf %s "$1" >"$0/deploy/Dockerfile" &&
 		export CGO_ENABLED=0 GOOS=linux &&
 		go build -pgo=off -tags nethttpomithttp2,grpcnotrace -ldflags '-s -w' -o bin/tests/out/ ./cmd/gateway &&

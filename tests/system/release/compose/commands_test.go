@@ -73,18 +73,12 @@ func (s *stack) testCommands(t *testing.T) {
 
 // testNginxReload replaces the configuration of nginx, as editors do.
 func (s *stack) testNginxReload(t *testing.T) {
-	s.replace("deploy/nginx/default.conf", "location @again {",
-		`location = /edited { return 200 "reloaded"; } location @again {`)
+	s.replace("deploy/nginx/nginx.conf", "stream {", "stream { server { listen 7000; proxy_pass data; }")
 
 	reload := documented(t, "docs/operate/compose.md", "docker compose exec nginx")
 	s.run(strings.Replace(reload, " exec ", " exec -T ", 1)) // a test has no terminal
 
 	testutil.Eventually(t, "nginx uses the new file", func() bool {
-		return s.exec("nginx", "wget -qO- http://127.0.0.1/edited || true") == "reloaded"
-	})
-
-	// Old workers close their idle connections, and the next tests must not have one of these.
-	testutil.Eventually(t, "the old workers have ended", func() bool {
-		return !strings.Contains(s.exec("nginx", "ps"), "shutting down")
+		return s.exec("nginx", "wget -qO /dev/null http://127.0.0.1:7000/ready && echo ok || true") == "ok"
 	})
 }

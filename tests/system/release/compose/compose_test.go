@@ -29,7 +29,8 @@ func TestComposeStack(t *testing.T) {
 		for name, test := range map[string]func(*stack, *testing.T){
 			"documented commands":                           (*stack).testCommands,
 			"gRPC through nginx":                            (*stack).testGRPC,
-			"clients cannot forge headers of nginx":         (*stack).testForgedHeaders,
+			"WebSockets through nginx":                      (*stack).testWebSocket,
+			"clients cannot forge forwarding headers":       (*stack).testForgedHeaders,
 			"nothing is reachable from other machines":      (*stack).testPublishedPorts,
 			"containers have no more rights than they need": (*stack).testRestrictions,
 			"nginx and the gateways have their own network": (*stack).testOwnNetwork,
@@ -45,6 +46,8 @@ func TestComposeStack(t *testing.T) {
 		}
 	})
 
+	t.Run("cluster page in a browser", demo.testBrowser)
+	t.Run("an unreadable configuration is reported", demo.testUnreadableConfig)
 	t.Run("stalled downloads hold small socket buffers", demo.testSocketBuffers)
 	t.Run("nginx has room for all requests of the gateways", demo.testNginxCapacity)
 	t.Run("nginx reloads a replaced file", demo.testNginxReload)
@@ -58,6 +61,7 @@ func TestComposeStack(t *testing.T) {
 
 	// Each of these starts another stack beside the first.
 	t.Run("a second project with its own file is a cluster too", testOwnFile)
+	t.Run("the k6 scripts pass", testLoadScripts)
 	t.Run("the services of another project stay unused", testBesideAnotherProject)
 	t.Run("the tasks of the guide on selling an API", testSellAnAPI)
 	t.Run("Jaeger finds a request by its ID", testTraces)
@@ -78,10 +82,10 @@ func (s *stack) testMembers(t *testing.T) {
 	})
 }
 
-// testRateLimit sends twice the burst of 30 from one client, which nginx spreads over the gateways. The limit gains
-// only one token an hour, so together they must admit the burst once.
+// testRateLimit sends twice the burst of 30 from one client, whose connections nginx spreads over the gateways. The
+// limit gains only one token an hour, so together they must admit the burst once.
 func (s *stack) testRateLimit(t *testing.T) {
-	load := harness.Load{URLs: []string{s.URL + "/api/public/x"}, Count: 2 * burst, Rate: 100}
+	load := harness.Load{URLs: []string{s.URL + "/api/public/x"}, Count: 2 * burst, Rate: 100, NewConnections: true}
 	scriptsBefore := s.countRedisScripts()
 
 	results := load.Run(t.Context())
@@ -102,15 +106,15 @@ func (s *stack) testRateLimit(t *testing.T) {
 	})
 }
 
-// testGRPC calls the echo service through nginx's port for gRPC.
+// testGRPC calls the echo service over HTTP/2 without TLS.
 func (s *stack) testGRPC(t *testing.T) {
 	client := newGRPCClient(t)
-	if err := callGRPC(client, s.published("nginx", "81")); err != nil {
+	if err := callGRPC(client, s.published("nginx", "8080")); err != nil {
 		t.Error(err)
 	}
 }
 
-// testForgedHeaders sends headers that the gateways accept from nginx only. None may reach the upstream.
+// testForgedHeaders sends headers that the gateways accept from a trusted proxy only. None may reach the upstream.
 func (s *stack) testForgedHeaders(t *testing.T) {
 	resp := harness.Request(t, "GET", s.URL+"/flaky/x", "",
 		"X-Original-URL", "/forged",
@@ -220,4 +224,21 @@ func (s *stack) testReload(t *testing.T) {
 	if after := startTimes(); !slices.Equal(before, after) {
 		t.Errorf("the gateways were started at %v, now at %v", before, after)
 	}
+}
+
+// testUnreadableConfig makes config.yaml private. Edits then have no effect, so the status must say that.
+func (s *stack) testUnreadableConfig(t *testing.T) {
+	const problem = "config.yaml is missing, or needs chmod a+r"
+	status := func() string {
+		return s.run(fmt.Sprintf("docker exec %s /gateway status 2>&1 || true", s.containers("gateway")[0]))
+	}
+
+	s.run("chmod 600 config.yaml")
+	testutil.Eventually(t, "the status names the file", func() bool { return strings.Contains(status(), problem) })
+	if got := harness.Request(t, "GET", s.URL+"/flaky/x", "").Status; got != http.StatusOK {
+		t.Errorf("got status %d, want 200 from the previous configuration", got)
+	}
+
+	s.run("chmod a+r config.yaml")
+	testutil.Eventually(t, "the problem is gone", func() bool { return !strings.Contains(status(), problem) })
 }

@@ -3,6 +3,7 @@ package compose
 import (
 	"net/http"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,6 +17,7 @@ import (
 func (s *stack) testKill(t *testing.T) {
 	gateway := s.containers("gateway")[0]
 	load := harness.Load{URLs: []string{s.URL + "/api/users/x"}, Rate: 60, Token: harness.Token(t, "ann")}
+	load.NewConnections = true
 
 	var killBegan, killEnded time.Time
 	results := during(t, load, func() {
@@ -52,12 +54,11 @@ func (s *stack) testOwnNetwork(t *testing.T) {
 		t.Errorf("the network has the containers %v, want only %v", members, want)
 	}
 
-	// Each gateway passes on the address from which nginx has connected.
+	// nginx looks the gateways up in that network. Only there do they believe what it says about the client.
 	var seen echoserver.Answer
 	harness.Request(t, "GET", s.URL+"/flaky/x", "").JSON(t, &seen)
-	chain := strings.Join(seen.Headers["X-Forwarded-For"], ", ")
-	if !strings.HasSuffix(chain, s.nginxIP()) {
-		t.Errorf("the request has come through %q, want nginx's address in that network, %s", chain, s.nginxIP())
+	if got, want := seen.Headers["X-Real-Ip"], []string{s.subnet + "0.1"}; !slices.Equal(got, want) {
+		t.Errorf("the upstream sees the client %v, want this machine, %v", got, want)
 	}
 }
 

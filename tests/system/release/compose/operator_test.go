@@ -2,8 +2,8 @@ package compose
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
+	"fmt"
 	"io/fs"
 	"net/http"
 	"os"
@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -40,18 +39,16 @@ type operator struct {
 
 	files             string // a directory outside of the clone, for certificates and keys
 	caFile, caKeyFile string
-	certificates      int         // how many have been issued
-	httpsPort         string      // on this machine
-	tls               *tls.Config // nil until the traffic uses HTTPS
+	httpPort          int // takes the place of port 80 of this machine
 }
 
-// newOperator publishes free ports on the loopback address instead of port 443 on all. Variables in the environment win
-// over those in .env.
+// newOperator publishes free ports on the loopback address instead of the ports 80 and 443 on all, and shortens the
+// many restarts. Variables in the environment win over those in .env.
 func newOperator(s *seller) *operator {
 	s.t.Helper()
-	o := &operator{seller: s, files: s.t.TempDir(), httpsPort: strconv.Itoa(testutil.Ports(s.t, 1)[0])}
+	o := &operator{seller: s, files: s.t.TempDir(), httpPort: testutil.Ports(s.t, 1)[0]}
 	o.caFile, o.caKeyFile = testutil.WriteCertificate(s.t, o.files, "authority")
-	o.env = append(o.env, "GATEWAY_BIND=127.0.0.1", "HTTPS_PORT="+o.httpsPort)
+	o.env = append(o.env, "GATEWAY_BIND=127.0.0.1", fmt.Sprint("GATEWAY_HTTP_PORT=", o.httpPort), "DRAIN_DELAY_MS=2000")
 	return o
 }
 

@@ -30,6 +30,7 @@ func testOwnFile(t *testing.T) {
 
 	stack := newStack(t, "ownfiletest", 2)
 	stack.write("config.yaml", string(description)+limitedRoute)
+	stack.replace("config.yaml", "server: {", "server: {trusted_proxies: [192.0.2.1], ") // which leaves out nginx
 	stack.write(".env", passAllVariables)
 	stack.compose("up", "--build", "-d", "public-service", "nginx")
 	stack.scale(3)
@@ -42,7 +43,7 @@ func testOwnFile(t *testing.T) {
 	})
 	stack.checkLimitOfTen(t)
 
-	// They also make nginx a trusted proxy.
+	// They also keep nginx a trusted proxy.
 	var seen echoserver.Answer
 	harness.Request(t, "GET", stack.URL+"/api/public/x", "").JSON(t, &seen)
 	client := seen.Headers["X-Real-Ip"]
@@ -67,7 +68,7 @@ func (s *stack) checkLimitOfTen(t *testing.T) {
 	statuses := map[int]int{}
 	testutil.Eventually(t, "each of three gateways has refused a request", func() bool {
 		for range 30 {
-			statuses[harness.Request(t, "GET", s.URL+"/limited", "").Status]++
+			statuses[harness.Request(t, "GET", s.URL+"/limited", "", "Connection", "close").Status]++
 		}
 		return len(s.query(t, `http_requests_total{route="/limited",status="4xx"} > 0`)) == 3
 	})

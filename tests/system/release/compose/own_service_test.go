@@ -62,19 +62,25 @@ func documentedFile(t testing.TB, page, title string) string {
 	return string(match[1])
 }
 
-// serveOnHost starts a server on the address of Docker's default bridge, and returns its port.
-func serveOnHost(t *testing.T, body string) string {
+// dockerHostIP returns the address of Docker's default bridge, which containers know as host.docker.internal.
+func dockerHostIP(t testing.TB) string {
 	t.Helper()
 	bridge, err := net.InterfaceByName("docker0")
 	if err != nil {
-		harness.NotRun(t, "upstream on the Docker host", "no interface docker0")
+		harness.NotRun(t, "servers on the Docker host", "no interface docker0")
 	}
 	addrs, err := bridge.Addrs()
 	if err != nil || len(addrs) == 0 {
 		t.Fatalf("docker0 has no address: %v", err)
 	}
 	ip, _, _ := strings.Cut(addrs[0].String(), "/")
-	listener, err := net.Listen("tcp", net.JoinHostPort(ip, "0"))
+	return ip
+}
+
+// serveOnHost starts a server on the Docker host, and returns its port.
+func serveOnHost(t *testing.T, body string) string {
+	t.Helper()
+	listener, err := net.Listen("tcp", net.JoinHostPort(dockerHostIP(t), "0"))
 	if err != nil {
 		t.Fatal(err)
 	}

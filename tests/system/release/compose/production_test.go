@@ -2,7 +2,6 @@ package compose
 
 import (
 	"context"
-	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
@@ -27,6 +26,10 @@ const moreRoutes = `
   - path: "/users/*"
     upstream: "http://web:8080"
     issuers: []
+  - path: "/ws"
+    upstream: "http://web:8080"
+    auth_required: false
+    issuers: []
   - path: "/echo.Echo/*"
     upstream: "h2c://web:8080"
     auth_required: false
@@ -44,8 +47,10 @@ func TestProductionChecklist(t *testing.T) {
 
 	operator.install(network)
 	operator.checkProduction()
+	operator.checkExampleRoute()
 	operator.startSelling()
 	operator.checkHTTPS()
+	operator.withoutLoss("second domain", operator.addDomain)
 
 	// Repeating the installation replaces no gateway.
 	operator.withoutLoss("second run", func() {
@@ -66,9 +71,9 @@ func TestProductionChecklist(t *testing.T) {
 	operator.withoutLoss("key file", operator.addKeyFile)
 	operator.withoutLoss("other settings", operator.addCORS)
 	operator.addAlertmanager()
+	operator.leaveOutGrafanaAndJaeger()
 
 	// Routine work. After all of this, the bill must still count exactly the requests that were served.
-	operator.withoutLoss("renewal", operator.renewCertificate)
 	operator.withoutLoss("scaling", func() {
 		operator.keepingGateways(func() { operator.scale(5) })
 		operator.scale(3)
@@ -76,7 +81,8 @@ func TestProductionChecklist(t *testing.T) {
 	operator.withoutLoss("backup", operator.backUp)
 	operator.checkBill()
 
-	// New nodes have nothing but the new gossip key and the data in Redis.
+	// New nodes have nothing but the new gossip key, and the data in the volumes.
+	operator.restartWithoutRedis()
 	operator.repairAfterPowerCut()
 	operator.checkServing("after the repair")
 	operator.checkBill()
@@ -139,12 +145,16 @@ func TestProductionKeepsTheDataOfTheDemo(t *testing.T) {
 	})
 	operator.checkServing("the API key of the demo")
 
-	// First HTTPS ends at a proxy in front, and then at nginx.
-	operator.checkProxyInFront()
+	// First HTTPS ends at a proxy in front, and then that proxy forwards over HTTPS.
+	operator.addProxyInFront()
 
-	// This step replaces nginx. It may fail requests, but what is served must be billed.
-	operator.keepingGateways(func() { operator.withTraffic(operator.switchToHTTPS) })
-	operator.useHTTPS()
+	// This step may fail requests, but what is served must be billed.
+	operator.withTraffic(operator.switchToHTTPS)
+	operator.waitForNginx()
+	operator.checkClient("with --proxy and --https", "203.0.113.7", "https")
+	operator.checkClientCertificate()
+	operator.withoutLoss("renewal", operator.renewCertificate)
+
 	// After these changes of .env, `up` still replaces no gateway.
 	operator.withoutLoss("repeated up", func() {
 		operator.keepingGateways(func() { operator.scale(3) })
@@ -191,12 +201,12 @@ func (o *operator) install(network string) {
 		documented(o.t, "README.md", regexp.QuoteMeta(command.text))
 	}
 
-	o.follow(runScript, writeRoutes, o.joinNetwork(network), startStack)
+	o.follow(runScript, writeRoutes, o.joinNetwork(network))
+	o.usePebble()
+	o.follow(startStack)
 	o.waitForNginx()
-	o.checkChallenge()
-	o.installCertificate()
+	o.waitForCertificate(domain)
 	o.addCustomer()
-	o.useHTTPS()
 
 	testutil.Eventually(o.t, "the application responds", func() bool {
 		return strings.Contains(o.request("/cart").Body, `"path":"/cart"`)
@@ -214,10 +224,15 @@ func (o *operator) checkProduction() {
 		}
 	}
 	// Grafana's password is not for the gateways, so theirs is empty.
-	for _, variable := range []string{`"GATEWAY_ENV=production"`, `"MIN_NODES=3"`, `"GRAFANA_PASSWORD="`} {
+	for _, variable := range []string{
+		`"GATEWAY_ENV=production"`, `"MIN_NODES=3"`, `"OTEL_SAMPLE_RATIO=0.01"`, `"GRAFANA_PASSWORD="`,
+	} {
 		if !strings.Contains(settings, variable) {
 			o.t.Errorf("the gateways do not have %s", variable)
 		}
+	}
+	if got := o.shell("DRAIN_DELAY_MS= docker compose config | grep DRAIN_DELAY_MS"); !strings.Contains(got, "15000") {
+		o.t.Errorf("got %s by default, want 15000", got)
 	}
 
 	if examples := append(o.containers("users-service"), o.containers("public-service")...); len(examples) > 0 {
@@ -429,6 +444,17 @@ func (o *operator) addAlertmanager() {
 	})
 }
 
+// leaveOutGrafanaAndJaeger follows the guide for a small server.
+func (o *operator) leaveOutGrafanaAndJaeger() {
+	o.follow(o.steps(productionGuide, "Size of the server")[0])
+
+	o.shell("docker compose up -d --no-recreate --scale gateway=3") // without a list of services
+
+	if started := append(o.containers("grafana"), o.containers("jaeger")...); len(started) > 0 {
+		o.t.Errorf("Grafana or Jaeger is running: %v", started)
+	}
+}
+
 // addCORS checks that the gateways load a setting that is added to the production file.
 func (o *operator) addCORS() {
 	o.follow(step{file: productionConfig, text: `cors: {allow_origins: ["https://app.example.com"]}`})
@@ -439,155 +465,32 @@ func (o *operator) addCORS() {
 	})
 }
 
-// checkProxyInFront follows the guide for a proxy on the Docker host, which this test plays. The client and the scheme
-// that the proxy reports must be ignored before that, and reach the upstream afterwards. No gateway may be replaced.
-func (o *operator) checkProxyInFront() {
+// addProxyInFront follows the guide for a proxy on the Docker host, which this test plays. The client and the scheme
+// that the proxy reports must be ignored before that, and reach the upstream afterwards.
+func (o *operator) addProxyInFront() {
 	o.t.Helper()
-
-	// checkClient claims to forward an HTTPS request of 203.0.113.7, and checks what the upstream is told.
-	checkClient := func(when, wantIP, wantScheme string) {
-		var seen echoserver.Answer
-		o.request("/echo", "X-Forwarded-For", "203.0.113.7", "X-Forwarded-Proto", "https").JSON(o.t, &seen)
-
-		if got := seen.Headers["X-Real-Ip"]; !slices.Equal(got, []string{wantIP}) {
-			o.t.Errorf("%s, the upstream sees the client %v, want %s", when, got, wantIP)
-		}
-		if got := seen.Headers["X-Forwarded-Proto"]; !slices.Equal(got, []string{wantScheme}) {
-			o.t.Errorf("%s, the upstream sees the scheme %v, want %s", when, got, wantScheme)
-		}
-	}
-
 	dockerHost := o.subnet + "0.1"
-	checkClient("without --proxy", dockerHost, "http")
+	o.checkClient("without --proxy", dockerHost, "http")
 
-	// A change that waits for the next rolling restart must not make this step replace the gateways.
-	const pending = "SHOP_URL=http://shop:8080\n"
-	o.write(".env", o.read(".env")+pending)
-	o.keepingGateways(func() {
-		o.follow(o.steps(productionGuide, "HTTPS at a proxy in front", "10.0.0.5", "localhost")...)
-	})
-	o.replace(".env", pending, "")
+	o.follow(o.steps(productionGuide, "HTTPS at a proxy in front", "10.0.0.5", "localhost")...)
+	o.follow(o.steps(productionGuide, "Change a running stack")...)
 	o.waitForNginx()
 
-	checkClient("with --proxy", "203.0.113.7", "https")
+	o.checkClient("with --proxy", "203.0.113.7", "https")
 }
 
-// switchToHTTPS adds HTTPS to a stack that is running.
-func (o *operator) switchToHTTPS() {
-	o.installCertificate()
-	o.follow(o.steps(productionGuide, "HTTPS at a proxy in front", "--proxy 10.0.0.5", "--https")...)
-	o.waitForNginx()
-}
-
-// installCertificate issues a certificate, and installs it as the guide says.
-func (o *operator) installCertificate() {
-	o.newCertificate()
-	o.follow(o.steps(productionGuide, "Your own certificate",
-		"fullchain.pem", filepath.Join(o.files, "fullchain.pem"),
-		"privkey.pem", filepath.Join(o.files, "privkey.pem"))...)
-}
-
-// useHTTPS lets all requests use HTTPS from now on.
-func (o *operator) useHTTPS() {
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(testutil.Must(os.ReadFile(o.caFile)))
-	o.tls = &tls.Config{RootCAs: roots, ServerName: "localhost"}
-	o.URL = "https://" + o.address(o.containers("nginx")[0])
-}
-
-// checkChallenge does what certbot does, before there is a certificate. nginx must serve the challenge over HTTP, and
-// redirect a path that leaves its directory to HTTPS, like any other.
-func (o *operator) checkChallenge() {
+// checkClient claims to forward an HTTPS request of 203.0.113.7, and checks what the upstream is told.
+func (o *operator) checkClient(when, wantIP, wantScheme string) {
 	o.t.Helper()
-	o.shell("umask 022; mkdir -p deploy/nginx/.well-known/acme-challenge; " +
-		"printf proof > deploy/nginx/.well-known/acme-challenge/a")
-
-	if got := o.request("/.well-known/acme-challenge/a").Body; got != "proof" {
-		o.t.Errorf("got %q for a challenge, want its file", got)
-	}
-	if got := o.request("/.well-known/acme-challenge/../../default.conf").Status; got != http.StatusPermanentRedirect {
-		o.t.Errorf("got status %d for a file beside the challenges, want 308", got)
-	}
-}
-
-// newCertificate writes the two files that an operator supplies. Clients trust all certificates so far.
-func (o *operator) newCertificate() (name string) {
-	o.certificates++
-	name = fmt.Sprintf("certificate-%d", o.certificates)
-	o.shell(fmt.Sprintf(`cd %q && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=%s \
-		-addext subjectAltName=DNS:localhost -out fullchain.pem -keyout privkey.pem -CA %s -CAkey %s`,
-		o.files, name, o.caFile, o.caKeyFile))
-	return name
-}
-
-// checkHTTPS checks that both plain ports redirect to HTTPS, that the upstream learns the scheme, that gRPC works, and
-// that nginx accepts GCM but not CBC.
-func (o *operator) checkHTTPS() {
-	t := o.t
-	nginx := o.address(o.containers("nginx")[0])
-
-	for _, port := range []string{"80", "81"} {
-		resp := harness.Request(t, "POST", "http://"+nginx+":"+port+"/api/a%2Fb?c=d", "", "X-Forwarded-Proto", "https")
-		want := "https://" + nginx + ":" + o.httpsPort + "/api/a%2Fb?c=d"
-		if got := resp.Header.Get("Location"); resp.Status != http.StatusPermanentRedirect || got != want {
-			t.Errorf("port %s: got status %d and the location %q, want 308 and %s", port, resp.Status, got, want)
-		}
-	}
-
 	var seen echoserver.Answer
-	o.request("/users/1", "Authorization", "Bearer "+o.jwt).JSON(t, &seen)
-	if got := seen.Headers["X-Forwarded-Proto"]; !slices.Equal(got, []string{"https"}) {
-		t.Errorf("the upstream sees the scheme %v, want https", got)
+	o.request("/echo", "X-Forwarded-For", "203.0.113.7", "X-Forwarded-Proto", "https").JSON(o.t, &seen)
+
+	if got := seen.Headers["X-Real-Ip"]; !slices.Equal(got, []string{wantIP}) {
+		o.t.Errorf("%s, the upstream sees the client %v, want %s", when, got, wantIP)
 	}
-
-	grpc := &http.Transport{TLSClientConfig: o.tls.Clone(), ForceAttemptHTTP2: true}
-	defer grpc.CloseIdleConnections()
-	if err := callGRPC(grpc, "https://127.0.0.1:"+o.httpsPort); err != nil {
-		t.Errorf("gRPC on the published port: %v", err)
+	if got := seen.Headers["X-Forwarded-Proto"]; !slices.Equal(got, []string{wantScheme}) {
+		o.t.Errorf("%s, the upstream sees the scheme %v, want %s", when, got, wantScheme)
 	}
-
-	if err := o.handshake(tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256); err != nil {
-		t.Errorf("nginx refuses a cipher suite with GCM: %v", err)
-	}
-	if err := o.handshake(tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA); err == nil {
-		t.Error("nginx accepts a cipher suite with CBC")
-	}
-}
-
-// handshake connects to nginx as a client that has only this cipher suite of TLS 1.2.
-func (o *operator) handshake(suite uint16) error {
-	config := o.tls.Clone()
-	config.MaxVersion = tls.VersionTLS12
-	config.CipherSuites = []uint16{suite}
-
-	conn, err := tls.Dial("tcp", strings.TrimPrefix(o.URL, "https://")+":443", config)
-	if err == nil {
-		defer conn.Close()
-	}
-	return err
-}
-
-// renewCertificate runs the script as certbot's hook, after a mistake that must change nothing.
-func (o *operator) renewCertificate() {
-	o.shell(fmt.Sprintf("cd %q && cp privkey.pem old.pem", o.files))
-	name := o.newCertificate()
-
-	// The mistake: the new certificate with the old key.
-	before := o.read("secrets/tls/site.pem")
-	o.shell(fmt.Sprintf("! deploy/certificate.sh %[1]q/fullchain.pem %[1]q/old.pem || exit 1", o.files))
-	if o.read("secrets/tls/site.pem") != before {
-		o.t.Error("the script has installed a certificate without its key")
-	}
-
-	o.shell(fmt.Sprintf("cd / && RENEWED_LINEAGE=%q %q", o.files, filepath.Join(o.dir, "deploy/certificate.sh")))
-	testutil.Eventually(o.t, "nginx has the new certificate", func() bool { return o.servedCertificate() == name })
-}
-
-// servedCertificate returns the common name of the certificate that nginx presents.
-func (o *operator) servedCertificate() string {
-	conn := testutil.Must(tls.Dial("tcp", strings.TrimPrefix(o.URL, "https://")+":443", o.tls))
-	defer conn.Close()
-	return conn.ConnectionState().PeerCertificates[0].Subject.CommonName
 }
 
 // backUp follows the guide, and checks that the result is a snapshot of Redis.

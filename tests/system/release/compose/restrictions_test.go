@@ -27,7 +27,7 @@ type container struct {
 		Memory         int64
 		NanoCpus       int64
 		PidsLimit      *int64
-		Tmpfs          map[string]string // options by path
+		OomScoreAdj    int
 	}
 }
 
@@ -82,11 +82,9 @@ func (s *stack) testRestrictions(t *testing.T) {
 			t.Errorf("%s: has no limit of processes", name)
 		}
 
-		// A tmpfs counts as memory, and nginx writes what clients send to it if an operator turns buffering on.
-		for path, options := range host.Tmpfs {
-			if name == "nginx" && !strings.Contains(options, "size=") {
-				t.Errorf("nginx: the tmpfs %s has the options %q, want a size", path, options)
-			}
+		// Strangers can fill nginx's memory, and a small server must not lose another program for that.
+		if name == "nginx" && host.OomScoreAdj <= 0 {
+			t.Errorf("nginx: oom_score_adj is %d, want more than the 0 of other programs", host.OomScoreAdj)
 		}
 	}
 }

@@ -15,9 +15,9 @@ import (
 )
 
 // testScaling replaces the two gateways that testKill has left by a new version, and starts a third one, while clients
-// send GET requests, POST requests, which nginx must not send twice, and gRPC calls. None of them may fail.
+// send GET requests, POST requests, each on a new connection, and gRPC calls. None of them may fail.
 func (s *stack) testScaling(t *testing.T) {
-	stopCalls := keepCallingGRPC(t, s.published("nginx", "81"))
+	stopCalls := keepCallingGRPC(t, s.published("nginx", "8080"))
 	defer stopCalls()
 
 	var firstError sync.Once
@@ -33,6 +33,7 @@ func (s *stack) testScaling(t *testing.T) {
 	}
 	postLoad := getLoad
 	postLoad.Method = http.MethodPost
+	postLoad.NewConnections = true
 
 	var posts harness.Results
 	gets := during(t, getLoad, func() {

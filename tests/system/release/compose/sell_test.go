@@ -151,10 +151,10 @@ func (s *seller) shell(commands string) string {
 	return strings.TrimSpace(output)
 }
 
-// get sends a request with an API key through nginx.
+// get sends a request with an API key through nginx, on a new connection.
 func (s *seller) get(path, key string) harness.Response {
 	s.t.Helper()
-	return harness.Request(s.t, "GET", s.URL+path, "", "X-API-Key", key)
+	return harness.Request(s.t, "GET", s.URL+path, "", "X-API-Key", key, "Connection", "close")
 }
 
 // waitForOutput repeats commands until their output matches, because nodes report usage in the background.

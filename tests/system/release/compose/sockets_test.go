@@ -24,13 +24,16 @@ const (
 // count toward the memory limits, so all requests of one address must fit beside the programs.
 func (s *stack) testSocketBuffers(t *testing.T) {
 	const (
-		downloads          = 12    // arbitrary: a sample for the bytes per download
-		requestsPerAddress = 1024  // limit_conn in default.conf
-		requestsInNginx    = 12288 // also there
+		downloads       = 12    // arbitrary: a sample for the bytes per download
+		requestsInStack = 12288 // max_in_flight of three gateways
 	)
 	programBytes := map[string]int{
-		"nginx":   3 * gib, // with all its connections; see mem_limit in docker-compose.yml
+		"nginx":   1 * gib, // with all its connections; see mem_limit in docker-compose.yml
 		"gateway": int(sum(s.query(t, `max(go_gc_gomemlimit_bytes{job="gateway"})`))),
+	}
+	transfersPerAddress := map[string]int{
+		"nginx":   2048, // limit_conn in nginx.conf
+		"gateway": 1024, // max_in_flight_per_client
 	}
 
 	// Each download stalls after 20 of its 200 MiB.
@@ -45,13 +48,13 @@ func (s *stack) testSocketBuffers(t *testing.T) {
 		t.Logf("%s: %d MiB for the program, and %d KiB for each download", service, program/mib, perDownload/kib)
 
 		// A request can stall in both directions. A program of 0 bytes means that the query has found nothing.
-		needed := program + requestsPerAddress*2*perDownload
+		needed := program + transfersPerAddress[service]*2*perDownload
 		if limit := s.memoryLimit(service); program == 0 || needed > limit {
 			t.Errorf("%s: one address can fill %d MiB, want at most the limit, %d MiB", service, needed/mib, limit/mib)
 		}
 
 		// There is only one nginx, so it must also survive stalled downloads from any number of addresses.
-		needed = program + requestsInNginx*perDownload
+		needed = program + requestsInStack*perDownload
 		if limit := s.memoryLimit(service); service == "nginx" && needed > limit {
 			t.Errorf("nginx: downloads can fill %d MiB, want at most the limit, %d MiB", needed/mib, limit/mib)
 		}
@@ -60,7 +63,7 @@ func (s *stack) testSocketBuffers(t *testing.T) {
 	// A client that stops acknowledging keeps a whole send buffer, but that grows only with a long round trip.
 	// The third value of tcp_wmem is its largest size.
 	sendBuffer := testutil.Must(strconv.Atoi(s.exec("nginx", "cut -f 3 /proc/sys/net/ipv4/tcp_wmem")))
-	if limit := s.memoryLimit("nginx"); programBytes["nginx"]+requestsPerAddress*sendBuffer > limit {
+	if limit := s.memoryLimit("nginx"); programBytes["nginx"]+transfersPerAddress["nginx"]*sendBuffer > limit {
 		t.Errorf("nginx: send buffers of %d KiB do not fit into the limit, %d MiB", sendBuffer/kib, limit/mib)
 	}
 }

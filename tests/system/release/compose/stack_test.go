@@ -2,6 +2,7 @@ package compose
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"net"
 	"net/http"
@@ -37,7 +38,8 @@ type stack struct {
 	project       string
 	subnet        string // the first half of the addresses, such as "10.100."
 	env           []string
-	prometheusURL string // empty until it is needed
+	tls           *tls.Config // nil while the gateways serve plain HTTP
+	prometheusURL string      // empty until it is needed
 }
 
 // startStack starts three gateways and the services that they need.
@@ -52,15 +54,20 @@ func startStack(t *testing.T) *stack {
 // waitForNginx waits until the stack serves requests, and sets its URLs.
 func (s *stack) waitForNginx() {
 	s.t.Helper()
-	s.URL = s.published("nginx", "80")
+	scheme := "http://"
+	if s.tls != nil {
+		scheme = "https://"
+	}
+
+	s.URL = strings.Replace(s.published("nginx", "8080"), "http://", scheme, 1)
 	s.adminURL = s.published("nginx", "9901")
 	testutil.Eventually(s.t, "nginx forwards requests to a gateway", func() bool { return isReady(s.URL) })
 
 	// On a busy machine, the program that publishes ports on this machine closes some connections. So the tests
 	// connect to the container, if its network is reachable from here.
-	if direct := "http://" + s.address(s.containers("nginx")[0]); isReady(direct) {
-		s.URL = direct
-		s.adminURL = direct + ":9901"
+	if ip := s.address(s.containers("nginx")[0]); isReady(scheme + ip + ":8080") {
+		s.URL = scheme + ip + ":8080"
+		s.adminURL = "http://" + ip + ":9901"
 	}
 }
 
@@ -126,9 +133,12 @@ func (s *stack) run(command string) string {
 	return string(out)
 }
 
-// isReady reports whether /ready responds with a 200 at this base URL.
+// isReady reports whether /ready responds with a 200 at this base URL, whatever its certificate is.
 func isReady(url string) bool {
-	client := http.Client{Timeout: 10 * time.Second}
+	client := http.Client{
+		Timeout:   10 * time.Second,
+		Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true},
+	}
 	resp, err := client.Get(url + "/ready")
 	if err != nil {
 		return false
@@ -189,7 +199,6 @@ func (s *stack) adaptCompose() {
 	s.replace("docker-compose.yml",
 		// Docker chooses free ports.
 		":${GATEWAY_PORT:-8080}:", "::",
-		":${GRPC_PORT:-8081}:", "::",
 		"127.0.0.1:${ADMIN_PORT:-9901}:", "127.0.0.1::",
 		"127.0.0.1:${PROMETHEUS_PORT:-9090}:", "127.0.0.1::",
 
@@ -199,13 +208,6 @@ func (s *stack) adaptCompose() {
 		"interval: 5s", "interval: 1h", // no test waits for these health checks
 		"interval: 1s", "interval: 3s",
 		"retries: 10", "retries: 1000")
-
-	s.replace("deploy/nginx/default.conf",
-		"proxy_connect_timeout 100ms", "proxy_connect_timeout 2s",
-		"proxy_next_upstream_timeout 5s", "proxy_next_upstream_timeout 60s",
-		"grpc_connect_timeout 100ms", "grpc_connect_timeout 2s",
-		"grpc_next_upstream_timeout 5s", "grpc_next_upstream_timeout 60s")
-	s.replace("deploy/nginx/admin.main", "proxy_connect_timeout 100ms", "proxy_connect_timeout 2s")
 
 	for _, file := range []string{"prometheus.yml", "scrape.yml", "scrape-admin-port.yml"} {
 		s.replace("deploy/prometheus/"+file, "interval: 5s", "interval: 1s")
@@ -225,9 +227,9 @@ func freeSubnet(number int) string {
 }
 
 // adaptConfig sets rate limits that do not depend on time, and timeouts that are long enough for a busy machine.
-// /api/users/* needs a token and has 10 retries. /api/public/* admits one strict burst. It adds three routes:
-// /echo.Echo/* for gRPC, /flaky/* to the echo service without a token or a limit of its own, and /dead, whose upstream
-// is down.
+// /api/users/* needs a token and has 10 retries. /api/public/* admits one strict burst. It adds four routes:
+// /echo.Echo/* for gRPC, /flaky/* and /ws to the echo service without a token or a limit of their own, and /dead, whose
+// upstream is down.
 func (s *stack) adaptConfig() {
 	s.t.Helper()
 	s.replace("config.yaml",
@@ -248,6 +250,8 @@ func (s *stack) adaptConfig() {
     timeout_ms: 60000
     retry: {attempts: 10, budget_ratio: 1}
     breaker: {failures: 1000}
+  - path: "/ws"
+    upstream: "${PUBLIC_UPSTREAM:-http://127.0.0.1:9002}"
   - path: "/flaky/*"
     upstream: "${PUBLIC_UPSTREAM:-http://127.0.0.1:9002}"
     retry: {attempts: 1, backoff_ms: 1}
