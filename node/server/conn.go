@@ -84,6 +84,7 @@ type Conn struct {
 
 	abandonHijack  atomic.Pointer[func()] // the abandon function of a [Hijack] that has not begun yet
 	delaysShutdown atomic.Bool            // see [Conn.DelayShutdown]
+	isClosingLater atomic.Bool            // Close has started closeWhenSent in the background
 }
 
 // readState tracks where a connection is in its sequence of requests.
@@ -409,12 +410,25 @@ func (c *Conn) Close() error {
 		}
 	}
 
+	// A container's sockets vanish with the process, so a shutdown must wait for the rest of a response too. That
+	// happens in the background, because fasthttp closes idle connections one after the other.
+	if c.listener.stopping.Load() && hasUnsent(c.socket) {
+		if !c.isClosingLater.Swap(true) {
+			interruptRead(c)
+			go c.closeWhenSent() // returns at the latest when closeAll closes the socket
+		}
+		return nil
+	}
+	return c.closeWhenSent()
+}
+
+// closeWhenSent lets the client receive the rest of the response, and closes the connection.
+func (c *Conn) closeWhenSent() error {
 	defer c.listener.untrack(c)
 	if abandon := c.abandonHijack.Swap(nil); abandon != nil {
 		(*abandon)()
 	}
 
-	// Give the client a chance to receive the whole response.
 	if c.bodyUnread.Load() && c.CloseWrite() == nil {
 		c.linger()
 	}
@@ -431,10 +445,8 @@ func (c *Conn) waitUntilSent() {
 	if c.timed.isInterrupted.Load() || !hasUnsent(c.socket) {
 		return
 	}
-	// Do not wait during a shutdown: fasthttp closes idle connections one after the other, so one slow client would
-	// delay the rest. Do not wait at the connection limit either, because new clients cannot be accepted until this
-	// connection is closed.
-	if c.listener.stopping.Load() || c.listener.isFull() {
+	// Do not wait at the connection limit, because new clients cannot be accepted until this connection is closed.
+	if c.listener.isFull() {
 		return
 	}
 

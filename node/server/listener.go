@@ -407,13 +407,14 @@ func (l *listener) closeIdle() {
 	}
 }
 
-// isShutdownDelayed reports whether [Conn.DelayShutdown] was called on a connection that is still open.
+// isShutdownDelayed reports whether [Conn.DelayShutdown] was called on a connection that is still open, or the
+// kernel has not yet sent all of a response.
 func (l *listener) isShutdownDelayed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	for conn := range l.open {
-		if conn.delaysShutdown.Load() {
+		if conn.delaysShutdown.Load() || hasUnsent(conn.socket) {
 			return true
 		}
 	}

@@ -429,7 +429,7 @@ func (s *Server) Shutdown(ctx context.Context) {
 // sent with [Hijack] need it, because fasthttp's own shutdown does not wait for them.
 func (c *Conn) DelayShutdown() { c.delaysShutdown.Store(true) }
 
-// waitForDelayed waits until all connections on which [Conn.DelayShutdown] was called are closed, or until ctx is done.
+// waitForDelayed waits until no connection delays the shutdown, or until ctx is done.
 func (s *Server) waitForDelayed(ctx context.Context) error {
 	for s.listener.isShutdownDelayed() {
 		if !deadline.Sleep(ctx, shutdownCheckPause) {

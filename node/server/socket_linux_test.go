@@ -1,10 +1,12 @@
 package server
 
 import (
+	"bufio"
 	"context"
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"net/netip"
 	"os"
 	"strings"
@@ -12,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/valyala/fasthttp"
 	"golang.org/x/sys/unix"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
@@ -110,11 +113,7 @@ func TestProgressOnLinkWithLongQueue(t *testing.T) {
 func TestCloseWaitsForASlowClient(t *testing.T) {
 	t.Parallel()
 	port := newServer(t, func(o *Options) { o.Timeouts = fixedTimeouts(Timeouts{Write: time.Minute}) }).port()
-	withSmallWindow := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) error {
-		return raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<10) })
-	}}
-	client := testutil.Must(withSmallWindow.Dial("tcp", port.Addr().String()))
-	defer client.Close()
+	client := dialWithSmallWindow(t, port.Addr().String())
 	conn := testutil.Must(port.Accept())
 
 	// The response fits into the server's buffer, but not into the client's.
@@ -137,6 +136,60 @@ func TestCloseWaitsForASlowClient(t *testing.T) {
 		t.Errorf("received %d bytes and %v, want %d", n, err, size)
 	}
 	testutil.Receive(t, "Close returns", closed)
+}
+
+// dialWithSmallWindow opens a connection whose receive buffer is set to 16 KiB.
+func dialWithSmallWindow(t *testing.T, addr string) net.Conn {
+	dialer := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) error {
+		return raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<10) })
+	}}
+	return closeLater(t, testutil.Must(dialer.Dial("tcp", addr)))
+}
+
+// The sockets of a container vanish when its process ends, with all that the kernel has not sent yet.
+func TestShutdownWaitsForASlowClient(t *testing.T) {
+	t.Parallel()
+	const size = 100_000 // fits into the server's buffer, but not into the client's
+	server := newServer(t, defaultOptions)
+	server.http.Handler = func(ctx *fasthttp.RequestCtx) {
+		ConnOf(ctx).socket.SetWriteBuffer(2 * size)
+		ctx.SetBody(make([]byte, size))
+	}
+	go server.Serve()
+
+	// Two clients have the beginning of a response, and their connections are idle for the server.
+	var bodies []io.Reader
+	var clients []net.Conn
+	for range 2 {
+		client := dialWithSmallWindow(t, server.Addr())
+		fmt.Fprint(client, "GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+		clients = append(clients, client)
+		bodies = append(bodies, testutil.Must(http.ReadResponse(bufio.NewReader(client), nil)).Body)
+	}
+
+	stopped := make(chan struct{})
+	go func() {
+		server.StopAccepting(t.Context())
+		server.Shutdown(t.Context())
+		close(stopped)
+	}()
+
+	// Each gets its rest and the end of its connection, although the other one may not be reading.
+	for i, body := range bodies {
+		select {
+		case <-stopped:
+			t.Fatalf("the shutdown has ended before client %d had its response", i)
+		case <-time.After(500 * time.Millisecond):
+		}
+
+		if n, err := io.Copy(io.Discard, body); n != size || err != nil {
+			t.Errorf("client %d has received %d bytes and %v, want %d", i, n, err, size)
+		}
+		if _, err := clients[i].Read(make([]byte, 1)); err != io.EOF {
+			t.Errorf("client %d: got %v after the response, want EOF", i, err)
+		}
+	}
+	testutil.Receive(t, "the shutdown ends", stopped)
 }
 
 // While a request waits in a queue, the server watches its socket. No periodic check runs in this test.
