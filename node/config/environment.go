@@ -71,13 +71,9 @@ func (c *Config) applyEnvironment(options strictyaml.Options) error {
 	return errors.Join(append(errs, c.trustLoadBalancer(options))...)
 }
 
-// trustLoadBalancer adds TRUSTED_PROXIES to the file's own server.trusted_proxies, if PROXY_PROTOCOL is true. The
-// variables then describe a load balancer whose connections all fail unless it is trusted, as in Docker Compose.
+// trustLoadBalancer keeps a file from failing all connections of a load balancer that PROXY_PROTOCOL=true announces, as
+// in Docker Compose. It adds TRUSTED_PROXIES to the file's own list, and rejects proxy_protocol: false.
 func (c *Config) trustLoadBalancer(options strictyaml.Options) error {
-	if !c.source.IsSet("server.trusted_proxies") {
-		return nil // the variable is the default
-	}
-
 	// Read the variables as an empty file would. Any text is a list, and applyEnvironment reports a bad boolean.
 	var defaults Server
 	empty, _ := strictyaml.Decode(nil, &defaults, options)
@@ -85,6 +81,14 @@ func (c *Config) trustLoadBalancer(options strictyaml.Options) error {
 	_ = empty.DecodeDefault("server.trusted_proxies", "TRUSTED_PROXIES", &defaults.TrustedProxies, options)
 	if !defaults.ProxyProtocol {
 		return nil
+	}
+
+	if !c.Server.ProxyProtocol {
+		return check.Errorf("server.proxy_protocol", "must be true or left out, because PROXY_PROTOCOL says that "+
+			"the load balancer sends it, got false")
+	}
+	if !c.source.IsSet("server.trusted_proxies") {
+		return nil // the variable is its default
 	}
 
 	_, err := clientip.ParseNetworks("", defaults.TrustedProxies)

@@ -137,6 +137,10 @@ func TestOwnProxiesKeepALoadBalancerWithTheProxyProtocolTrusted(t *testing.T) {
 		}
 	}
 
+	const refusal = "server: {proxy_protocol: false}"
+	_, err := Parse([]byte(refusal), deployment("PROXY_PROTOCOL", "true"))
+	checkErrorPrefix(t, refusal, err, "server.proxy_protocol: must be true or left out")
+
 	for _, proxies := range []string{"0.0.0.0/0", "nginx"} {
 		_, err := Parse([]byte(ownProxy), deployment("PROXY_PROTOCOL", "true", "TRUSTED_PROXIES", proxies))
 		if !strings.Contains(fmt.Sprint(err), "is extended by TRUSTED_PROXIES") {
