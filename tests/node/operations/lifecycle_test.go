@@ -176,6 +176,7 @@ func TestAdminPortListensOnlyOnLoopbackByDefault(t *testing.T) {
 func TestNodeOutlivesItsPort(t *testing.T) {
 	t.Parallel()
 	node := harness.Start(t, nodetest.ConfigFile(`routes: []`, "drain_delay_ms: 1000"))
+	node.Get("/health") // a node that has not begun to serve has nothing to drain
 
 	began := time.Now()
 	node.Stop()
