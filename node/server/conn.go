@@ -415,7 +415,7 @@ func (c *Conn) Close() error {
 	if c.listener.stopping.Load() && hasUnsent(c.socket) {
 		if !c.isClosingLater.Swap(true) {
 			interruptRead(c)
-			go c.closeWhenSent() // returns at the latest when closeAll closes the socket
+			go func() { _ = c.closeWhenSent() }() // returns at the latest when closeAll closes the socket
 		}
 		return nil
 	}

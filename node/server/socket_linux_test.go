@@ -3,6 +3,7 @@ package server
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -185,7 +186,7 @@ func TestShutdownWaitsForASlowClient(t *testing.T) {
 		if n, err := io.Copy(io.Discard, body); n != size || err != nil {
 			t.Errorf("client %d has received %d bytes and %v, want %d", i, n, err, size)
 		}
-		if _, err := clients[i].Read(make([]byte, 1)); err != io.EOF {
+		if _, err := clients[i].Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 			t.Errorf("client %d: got %v after the response, want EOF", i, err)
 		}
 	}
