@@ -122,7 +122,7 @@ func TestProductionKeepsTheDataOfTheDemo(t *testing.T) {
 	})
 
 	// The data is safe now, but the running containers still have the other public secrets.
-	refusal = operator.shell("! deploy/production.sh --https 2>&1")
+	refusal = operator.shell("! deploy/production.sh --https api.example.com 2>&1")
 	if !strings.Contains(refusal, "the demo is running") {
 		t.Fatalf("want a refusal to open the ports of the demo, got:\n%s", refusal)
 	}
