@@ -152,6 +152,11 @@ func TestProductionKeepsTheDataOfTheDemo(t *testing.T) {
 	operator.withTraffic(operator.switchToHTTPS)
 	operator.waitForNginx()
 	operator.checkClient("with --proxy and --https", "203.0.113.7", "https")
+
+	// At last, the proxy is removed. Until now, the test has played it, and a proxy's certificate identifies nobody.
+	operator.shell("deploy/production.sh --https " + domain)
+	operator.follow(operator.steps(productionGuide, "Change a running stack")...)
+	operator.waitForNginx()
 	operator.checkClientCertificate()
 	operator.withoutLoss("renewal", operator.renewCertificate)
 
