@@ -145,10 +145,12 @@ func (v *Verifier) newAPIKeys(keys []APIKey) (apiKeyring, error) {
 			return nil, fmt.Errorf("api key %q: %w", k.Name, err)
 		}
 
-		ring[sum], err = v.principalOfKey(k)
+		p, err := v.principalOfKey(k)
 		if err != nil {
 			return nil, fmt.Errorf("api key %q: %w", k.Name, err)
 		}
+		p.key = &keySecret{hash: sum, isConfigured: true}
+		ring[sum] = p
 	}
 	return ring, nil
 }
@@ -248,6 +250,7 @@ func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Princi
 
 	p, err := v.principalOfKey(APIKey{Name: k.Name, Scope: k.Scope, Claims: k.Claims})
 	if err == nil {
+		p.key = &keySecret{hash: sum}
 		v.cache.put(key, cacheEntry{principal: p, version: version, validUntil: now.Add(keyCacheTTL)})
 	}
 	return p, err

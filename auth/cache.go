@@ -189,5 +189,8 @@ func (p Principal) Size() int {
 	for _, value := range p.claimValues {
 		size += stringBytes + len(value)
 	}
+	if p.key != nil {
+		size += int(unsafe.Sizeof(*p.key))
+	}
 	return size
 }

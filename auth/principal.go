@@ -30,6 +30,8 @@ type Principal struct {
 	requirementsMet []bool    // results for Options.Requirements
 	tokenID         string    // claim jti, or ""
 	issuedAt        time.Time // claim iat, or zero
+
+	key *keySecret // is nil unless the credential is an API key
 }
 
 // Meets reports whether the user meets the requirement with a number from [InternRequirement]. Everybody meets the

@@ -216,7 +216,8 @@ func (v Revocation) validate(now time.Time) error {
 	case length > maxNameLength:
 		return check.Errorf("jti, user", "must have at most %d bytes, got %d", maxNameLength, length)
 	case !v.Until.After(now):
-		return check.Errorf("exp", "must be in the future, got %s", v.Until.UTC().Format(time.RFC3339))
+		return check.Errorf("exp", "must be in the future, got %s; omit it if the token has expired",
+			v.Until.UTC().Format(time.RFC3339))
 	case v.Until.After(now.Add(maxTime)):
 		return check.Errorf("exp", "must be at most a year from now, got %s", v.Until.UTC().Format(time.RFC3339))
 	case strings.HasPrefix(v.User, APIKeyUser):
