@@ -97,6 +97,14 @@ func (f Format) SetError(h *fasthttp.ResponseHeader, httpStatus int, message str
 	h.Set("Grpc-Message", encodeMessage(message))
 }
 
+// ErrorTrailers is like [Format.SetError] for a response that has begun. It returns the trailers, in lower case.
+func ErrorTrailers(httpStatus int, message string) map[string]string {
+	return map[string]string{
+		"grpc-status":  strconv.Itoa(codeOf(httpStatus)),
+		"grpc-message": encodeMessage(message),
+	}
+}
+
 // encodeMessage percent-encodes a grpc-message if it has a "%" or anything but printable ASCII. The gateway's own
 // messages never do, but messages from middleware can.
 func encodeMessage(text string) string {

@@ -36,6 +36,8 @@ type Stream struct {
 
 	// expectsContinue is true while a client that sent "Expect: 100-continue" has not yet been told to send the body.
 	expectsContinue bool
+
+	hasSentHeader bool // conn.mu guards it
 }
 
 // Conn returns the connection that [Server.ServeConn] was called with.
@@ -192,6 +194,8 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 		return err
 	}
 	c.encodeResponse(&resp.Header)
+	s.hasSentHeader = true
+	s.sentAll = isEmpty
 	s.queueBlock(isEmpty)
 	if isEmpty {
 		c.unlockAndFlush()
@@ -257,9 +261,34 @@ func (s *Stream) sendTrailers(h *fasthttp.ResponseHeader) error {
 		c.mu.Unlock()
 		return s.sendEndStream(c.limits.WriteTimeout)
 	}
+	s.sentAll = true
 	s.queueBlock(true)
 	c.unlockAndFlush()
 	return nil
+}
+
+// EndWithTrailers ends a response early, with trailers that say why, and aborts the stream. Their names must be in
+// lower case. It does nothing unless the body is being sent. Any goroutine can call it, and it does not block.
+func (s *Stream) EndWithTrailers(trailers map[string]string) {
+	c := s.conn
+	c.mu.Lock()
+	if !s.hasSentHeader || s.sentAll || s.err != nil || c.err != nil {
+		c.mu.Unlock()
+		return
+	}
+
+	for name, value := range trailers {
+		c.encodeField(name, value)
+	}
+	c.appendBlock(s.id, true)
+
+	// Set the error before the lock is released, so that no DATA frame follows the trailers.
+	err := streamError{s.id, canceled}
+	s.err = err
+	c.flushSoon()
+	c.mu.Unlock()
+
+	s.abort(err)
 }
 
 // linger discards the part of the request body that the handler has not read, for up to lingerTime.

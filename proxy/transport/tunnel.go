@@ -140,10 +140,15 @@ func (t *Tunnel) finishOneWay(to net.Conn, err error) {
 	}
 }
 
-// interrupt makes both directions stop, even if they are blocked in a read or a write.
-func (t *Tunnel) interrupt() {
+// Stop makes Run return, unless it waits for the client to read. Any goroutine can call it, even before Run.
+func (t *Tunnel) Stop() {
 	t.interrupted.Store(true)
 	_ = t.upstream.SetDeadline(longAgo)
+}
+
+// interrupt makes both directions stop, even if they are blocked in a read or a write.
+func (t *Tunnel) interrupt() {
+	t.Stop()
 	_ = t.client.SetDeadline(longAgo)
 }
 
