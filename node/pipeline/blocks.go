@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"cmp"
+	"net/netip"
 	"slices"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
@@ -9,18 +10,31 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// checkAddressBlock rejects a client whose address an operator has blocked.
-func (req *request) checkAddressBlock() error {
-	block, isBlocked := req.pipeline.options.Exceptions.FindAddress(req.Client.IP)
+// findAddressBlock returns the error for an address that an operator has blocked, or nil.
+func (p *Pipeline) findAddressBlock(ip netip.Addr) error {
+	block, isBlocked := p.options.Exceptions.FindAddress(ip)
 	if isBlocked {
 		return problem.Blocked.Because("%s is %s", block.Subject, block.Terms)
 	}
 	return nil
 }
 
-// checkUserBlock rejects a user whom an operator has blocked. It must follow each step that can name the user, because
-// the next such step can replace the name.
+// checkUserBlock rejects a user whom an operator has blocked, and lets a later block end the request. It must follow
+// each step that can name the user, because the next such step can replace the name.
 func (req *request) checkUserBlock(name string) error {
+	if name == "" {
+		return nil
+	}
+	if err := req.pipeline.findUserBlock(name); err != nil {
+		return err
+	}
+
+	req.caller.addUser(name)
+	return nil
+}
+
+// findUserBlock returns the error for a user whom an operator has blocked, or nil.
+func (p *Pipeline) findUserBlock(name string) error {
 	// If this user were served, the lists of usage would invite an operator to block a name that is somebody else's.
 	if auth.IsImitation(name) {
 		return problem.Blocked.Because("the name of the user imitates the hashed name of another")
@@ -29,7 +43,7 @@ func (req *request) checkUserBlock(name string) error {
 	// An operator can know the user by two names.
 	for _, name := range slices.Compact([]string{name, auth.PrintableName(name)}) {
 		user := exceptions.Subject{User: name}
-		if terms := req.pipeline.options.Exceptions.Find(user); terms != nil {
+		if terms := p.options.Exceptions.Find(user); terms != nil {
 			return problem.Blocked.Because("%s is %s", user, terms)
 		}
 	}
@@ -41,5 +55,5 @@ func (req *request) checkBlocksAfterQueue() error {
 	if req.outcome.waited == 0 {
 		return nil
 	}
-	return cmp.Or(req.checkAddressBlock(), req.checkUserBlock(req.principal.User))
+	return cmp.Or(req.pipeline.findAddressBlock(req.Client.IP), req.checkUserBlock(req.principal.User))
 }

@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"cmp"
 	"errors"
 	"time"
 
@@ -30,9 +31,10 @@ func (req *request) checkClientIsWaiting() {
 }
 
 // failure returns why the client has not received the upstream's response, or nil if it has. Besides the errors and
-// refusals that the response itself reports, that is a response which came too late, or which the upstream has cut off.
+// refusals that the response itself reports, that is a response which came too late, or which the upstream or an
+// operator has cut off.
 func (req *request) failure() error {
-	if err := req.response.failure(); err != nil {
+	if err := cmp.Or(req.response.failure(), req.caller.whyEnded()); err != nil {
 		return err
 	}
 
@@ -60,7 +62,8 @@ func (req *request) isCutOff() bool {
 	return !isStream
 }
 
-// statusForClient returns the status of the response, or 499 if that came too late, or 502 if it was cut off.
+// statusForClient returns the status of the response, or 499 if that came too late, or 502 if it was cut off, or
+// 401 or 403 if its caller was shut out.
 func (req *request) statusForClient() int {
 	if err := req.failure(); err != nil && req.response.failure() == nil {
 		return problemOf(err).Status

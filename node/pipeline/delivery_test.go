@@ -66,7 +66,7 @@ func TestClientHasGivenUpOnlyAfterWaitingForTheUpstream(t *testing.T) {
 func TestLateErrorKeepsItsStatus(t *testing.T) {
 	t.Parallel()
 	for status, want := range map[int]int{200: 499, 404: 499, 500: 500, 503: 503} {
-		req := &request{}
+		req := &request{caller: &caller{}}
 		req.response.http = &fasthttp.RequestCtx{}
 		req.response.target = &req.response.http.Response
 		req.response.target.SetStatusCode(status)

@@ -75,6 +75,7 @@ func (req *request) startWebSocket() {
 		tunnel.Close()
 		req.finish()
 	}
+	req.caller.setStopUpstream(tunnel.Stop)
 	req.conn.DelayShutdown()
 	server.Hijack(req.http, tunnel.Run, abandon)
 }

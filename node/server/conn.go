@@ -491,6 +491,9 @@ func (c *Conn) Abort() {
 	c.disconnect.abort()
 }
 
+// EndWithTrailers is [h2.Stream.EndWithTrailers]. The request must have come over HTTP/2.
+func (c *Conn) EndWithTrailers(trailers map[string]string) { c.stream.EndWithTrailers(trailers) }
+
 // StayOpen exempts the connection from max_connections_per_client until EndRequest. Call it when a WebSocket or an
 // event stream begins, because an office behind one IP address can have thousands of them.
 func (c *Conn) StayOpen() { c.uncounted = c.listener.uncount(c) }

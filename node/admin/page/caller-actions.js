@@ -102,7 +102,7 @@ async function refund({ limit, key, used }) {
 }
 
 const blockEffect = "Until the block ends, all nodes answer new requests with 403, and do not charge them. " +
-  "Open streams and WebSockets continue, and are billed.";
+  "Open streams and WebSockets end within five seconds.";
 const blockEndField = { name: "end", label: "Ends", options: endOptions };
 
 /** Blocks a caller from its dialog. `targets` and `coverage` come from blockTargets in identity.js. */

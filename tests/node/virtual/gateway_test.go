@@ -152,6 +152,7 @@ func (b *bubble) start(text string) *gateway {
 	b.must(err)
 
 	go g.server.WatchDisconnects(b.Context())
+	go g.pipeline.WatchCallers(b.Context())
 	b.Cleanup(func() {
 		g.drain(0)
 		b.must(g.server.Close())

@@ -104,6 +104,49 @@ routes:
 	}
 }
 
+// A blocked client learns why its stream has ended, so that it does not keep reconnecting.
+func TestBlockEndsAGRPCStreamWithItsStatus(t *testing.T) {
+	t.Parallel()
+	const adminToken = "a-token-for-the-tests"
+	gateway := harness.Start(t, harness.Config{Token: adminToken, Upstream: "h2c://" + startServer(t), Sections: `
+routes:
+  - {path: /*, upstream: "${UPSTREAM}", auth_required: true}
+`}.YAML())
+	gateway.Token = adminToken
+	client := testpb.NewTestServiceClient(connect(t, gateway.Addr))
+
+	ping := func(stream testpb.TestService_FullDuplexCallClient) error {
+		request := &testpb.StreamingOutputCallRequest{ResponseParameters: []*testpb.ResponseParameters{{Size: 1}}}
+		_ = stream.Send(request) // Recv reports the error
+		_, err := stream.Recv()
+		return err
+	}
+	open := func(user string) testpb.TestService_FullDuplexCallClient {
+		ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer "+harness.Token(t, user))
+		stream := testutil.Must(client.FullDuplexCall(ctx))
+		if err := ping(stream); err != nil {
+			t.Fatal(err)
+		}
+		return stream
+	}
+	bob := open("bob")
+	ann := open("ann")
+
+	gateway.AdminRequest("POST", "/blocks", `{"user": "ann", "for_s": 600}`)
+
+	var err error
+	testutil.Eventually(t, "Ann's stream ends", func() bool {
+		err = ping(ann)
+		return err != nil
+	})
+	if status.Code(err) != codes.PermissionDenied {
+		t.Errorf("Ann got %v, want PermissionDenied", err)
+	}
+	if err := ping(bob); err != nil {
+		t.Errorf("Bob's stream on the same connection has ended: %v", err)
+	}
+}
+
 // runCases runs the interoperability cases of grpc-go and a health check, each as a subtest.
 func runCases(t *testing.T, conn *grpc.ClientConn) {
 	t.Helper()
