@@ -13,6 +13,7 @@ type Credentials struct {
 	Authorization []byte // value of the Authorization header, which can contain a token or an API key
 	APIKey        []byte // from one of the places that [KeyAuth] names
 	KeyName       []byte // the name that APIKey must have, from Basic authentication; nil accepts any name
+	QueryToken    []byte // value of the query parameter named in jwt_query
 	Cookie        []byte // value of the cookie named in jwt_cookie
 	Certificate   []byte // client certificate that the TLS handshake has verified, in DER
 	// Parameter is the value of the query parameter that KeyAuth.Query names. The upstream may use a parameter of the
@@ -110,8 +111,8 @@ func (c Credentials) Verified() (token, key []byte) {
 }
 
 // pick selects the one credential that is verified, which is the first that the request has in the order below. If it
-// is invalid, no other is tried. Cookies come after the headers and the certificate, because browsers send them
-// automatically.
+// is invalid, no other is tried. Cookies come after the headers, the query and the certificate, because browsers send
+// them automatically.
 func (c Credentials) pick() (credentialKind, []byte) {
 	if token, ok := cutBearer(c.Authorization); ok {
 		if isJWT(token) {
@@ -121,6 +122,9 @@ func (c Credentials) pick() (credentialKind, []byte) {
 	}
 	if len(c.APIKey) > 0 {
 		return apiKey, c.APIKey
+	}
+	if len(c.QueryToken) > 0 {
+		return bearerToken, c.QueryToken // RFC 6750 section 2.3
 	}
 	if len(c.Certificate) > 0 {
 		return clientCertificate, c.Certificate

@@ -98,17 +98,36 @@ func foldLetter(r rune) rune {
 // returns the remaining query and the number of removed pairs.
 func WithoutParameter(query, name string) (rest string, removed int) {
 	pairs := strings.Split(strings.TrimPrefix(query, "?"), "&")
-	kept := slices.DeleteFunc(pairs, func(pair string) bool {
-		for range Readings("?"+pair, name) {
-			return true
-		}
-		return false
-	})
+	kept := slices.DeleteFunc(pairs, func(pair string) bool { return hasReading(pair, name) })
 	if len(kept) == len(pairs) {
 		return query, 0
 	}
 
 	return WithPair("", strings.Join(kept, "&")), len(pairs) - len(kept)
+}
+
+// CutParameter is like [WithoutParameter], but returns the removed pairs as they were sent, for [WithPair].
+func CutParameter(query, name string) (rest, pairs string) {
+	var removed []string
+	for pair := range strings.SplitSeq(strings.TrimPrefix(query, "?"), "&") {
+		if hasReading(pair, name) {
+			removed = append(removed, pair)
+		}
+	}
+	if len(removed) == 0 {
+		return query, ""
+	}
+
+	rest, _ = WithoutParameter(query, name)
+	return rest, strings.Join(removed, "&")
+}
+
+// hasReading reports whether some server may read a key=value pair as the named parameter.
+func hasReading(pair, name string) bool {
+	for range Readings("?"+pair, name) {
+		return true
+	}
+	return false
 }
 
 // WithParameter appends a parameter, unless its value is empty.

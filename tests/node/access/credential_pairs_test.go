@@ -25,10 +25,20 @@ type credential struct {
 	mayBeForUpstream bool // unless api_key_auth.forward is set
 }
 
+// place returns the header or the query parameter that carries the credential.
+func (c credential) place() string {
+	if c.header == "?" {
+		name, _, _ := strings.Cut(c.value, "=")
+		return "?" + strings.ToLower(name)
+	}
+	return c.header
+}
+
 // allCredentials returns a valid and a forged credential of each kind, in the order in which they decide. Each valid
 // one has its own user.
 func allCredentials(t *testing.T) []credential {
 	cookieToken := harness.Token(t, "cora")
+	queryToken := harness.Token(t, "quentin")
 	forgedBasic := nodetest.BasicAuth("bas", "x")
 
 	return []credential{
@@ -38,16 +48,19 @@ func allCredentials(t *testing.T) []credential {
 		{name: "forged bearer key", header: "Authorization", value: "Bearer forged-bearer-key"},
 		{name: "header key", user: "key:hans", header: "X-API-Key", value: "key-of-hans"},
 		{name: "forged header key", header: "X-API-Key", value: "forged-header-key"},
-		{name: "query key", user: "key:quinn", header: "?", value: "?k=key-of-quinn", secret: "key-of-quinn"},
+		{name: "query key", user: "key:quinn", header: "?", value: "k=key-of-quinn", secret: "key-of-quinn"},
 		{name: "Basic key", user: "key:bas", header: "Authorization", value: nodetest.BasicAuth("bas", "key-of-bas")},
 		{name: "forged Basic key", header: "Authorization", value: forgedBasic, mayBeForUpstream: true},
+		{name: "query JWT", user: "quentin", header: "?", value: "t=" + queryToken, secret: queryToken},
+		{name: "forged query JWT", header: "?", value: "t=forged.query.token", secret: "forged.query.token"},
 		{name: "certificate", user: "cert:carl"},
 		{name: "cookie", user: "cora", header: "Cookie", value: "session=" + cookieToken, secret: cookieToken},
 		{name: "forged cookie", header: "Cookie", value: "session=forged.cookie.token", secret: "forged.cookie.token"},
-		{name: "forged query key", header: "?", value: "?k=forged-key", secret: "forged-key", mayBeForUpstream: true},
-		// The gateway does not read these two, but CGI reads the first as X-API-Key, and some servers ignore the case.
+		{name: "forged query key", header: "?", value: "k=forged-key", secret: "forged-key", mayBeForUpstream: true},
+		// The gateway does not read these, but CGI reads the first as X-API-Key, and some servers ignore the case.
 		{name: "forged key for CGI", header: "X_API_Key", value: "forged-cgi-key"},
-		{name: "forged K", header: "?", value: "?K=forged-key", secret: "forged-key", mayBeForUpstream: true},
+		{name: "forged K", header: "?", value: "K=forged-key", secret: "forged-key", mayBeForUpstream: true},
+		{name: "forged T", header: "?", value: "T=forged-token", secret: "forged-token"},
 	}
 }
 
@@ -67,23 +80,26 @@ func TestOnlyTheVerifiedCredentialOfAPairIsForwarded(t *testing.T) {
 	})
 	send := func(t *testing.T, url string, pair []credential) harness.Response {
 		client := withoutCertificate
-		var headers []string
+		headers := []string{"Accept", "text/event-stream"} // for jwt_query
+		var parameters []string
 		for _, c := range pair {
 			switch c.header {
 			case "":
 				client = withCertificate
 			case "?":
-				url += c.value
+				parameters = append(parameters, c.value)
 			default:
 				headers = append(headers, c.header, c.value)
 			}
 		}
+		url += "?" + strings.Join(parameters, "&")
 		return nodetest.SendHTTP2(t, client, http.MethodGet, url, nil, headers...)
 	}
 
 	for _, forwardsKeys := range []bool{false, true} {
 		node, _ := nodetest.Start(t, fmt.Sprintf("api_key_auth: {query: k, basic: true, forward: %t}", forwardsKeys)+`
 jwt_cookie: session
+jwt_query: t
 api_keys:
   - {name: bert, hash: "`+nodetest.KeyHash("key-of-bert")+`"}
   - {name: hans, hash: "`+nodetest.KeyHash("key-of-hans")+`"}
@@ -92,7 +108,7 @@ api_keys:
 defaults:
   upstream: "${UPSTREAM}"
   request_headers:
-    set: {X-Cookie: "{cookie:session}", X-Header: "{header:X-API-Key}", X-Query: "{query:k}", X-Uri: "{uri}"}
+    set: {X-Cookie: "{cookie:session}", X-Header: "{header:X-API-Key}", X-Query: "{query:k} {query:t}", X-Uri: "{uri}"}
   rate_limit: {key_by: ip, rps: 10000}   # also for failed attempts
 routes:
   - {path: /required, auth_required: true}
@@ -102,7 +118,7 @@ routes:
 		all := allCredentials(t)
 		for i, first := range all {
 			for _, second := range all[i+1:] {
-				if first.header == second.header {
+				if first.place() == second.place() {
 					continue
 				}
 
