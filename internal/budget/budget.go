@@ -53,11 +53,11 @@ func Quarter(total int) Limit { return Limit{Total: total, PerClient: max(total/
 type Budget struct {
 	rejected prometheus.Counter
 
-	mu         sync.Mutex
-	limit      Limit
-	used       int
-	byClient   map[netip.Addr]int // only clients that hold something
-	byUpstream map[string]share   // only upstreams that hold something
+	mu       sync.Mutex
+	limit    Limit
+	used     int
+	byClient map[netip.Addr]int // only clients that hold something
+	byShare  map[Share]holding  // only shares that hold something
 }
 
 // New returns a budget that counts each [ErrPerClient] in gateway_client_limit_rejected_total. name is the value of the
@@ -94,7 +94,7 @@ func (b *Budget) SetLimit(limit Limit) {
 }
 
 // Acquire takes n units for a client, or returns [ErrTotal] or [ErrPerClient]. It never waits.
-func (b *Budget) Acquire(client netip.Addr, n int) error { return b.AcquireFor(client, NoUpstream, n) }
+func (b *Budget) Acquire(client netip.Addr, n int) error { return b.AcquireFor(client, Share{}, n) }
 
 // checkLimit returns [ErrTotal] or [ErrPerClient] unless a client may take n more units. b.mu must be held.
 func (b *Budget) checkLimit(client netip.Addr, n int) error {

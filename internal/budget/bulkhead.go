@@ -8,78 +8,97 @@ import (
 // NoUpstream stands for the upstream of units that wait for none. The bulkhead does not apply to them.
 const NoUpstream = ""
 
+// Share is the part of a budget that one bulkhead limits.
+type Share struct {
+	Upstream string
+	Kind     Kind
+}
+
+// Kind says what a [Share] holds.
+type Kind string
+
+// The kinds of shares. The admin API shows these values.
+const (
+	Requests Kind = "requests" // requests in progress
+	Queue    Kind = "queue"    // requests that wait for a limit
+	Buffers  Kind = "buffers"  // memory for bodies
+)
+
+// For returns an upstream's share of this kind.
+func (k Kind) For(upstream string) Share { return Share{Upstream: upstream, Kind: k} }
+
 // minCulpritAge is how long an upstream must hold its units on average to be blamed for its own refusal. One that
 // releases them sooner is healthy, and only short of room.
 const minCulpritAge = time.Second
 
 // BulkheadError means that an upstream may hold no more of a budget.
 type BulkheadError struct {
-	// Culprit is the upstream to blame. That is the refused one if it holds its units for long, and otherwise the one
-	// that holds the most. If even more units count for no upstream, it is [NoUpstream].
-	Culprit string
+	// Culprit is the share to blame. That is the refused one if it holds its units for long, and otherwise the one
+	// that holds the most. If even more units count for no upstream, it is the zero Share.
+	Culprit Share
 }
 
 // Error implements error.
 func (e *BulkheadError) Error() string {
-	if e.Culprit == NoUpstream {
+	if e.Culprit.Upstream == NoUpstream {
 		return "the node is nearly full"
 	}
-	return "upstream " + e.Culprit + " has used up its share of the node"
+	return "upstream " + e.Culprit.Upstream + " has used up its share of the node"
 }
 
-// share is what an upstream holds.
-type share struct {
+// holding is what a [Share] holds.
+type holding struct {
 	units int
 	// since is the mean of the times at which the units were taken. It is an estimate, because the budget does not know
 	// which of them are released.
 	since time.Time
 }
 
-// AcquireFor is like [Budget.Acquire], but also counts the units for an upstream, and can return a *[BulkheadError].
-func (b *Budget) AcquireFor(client netip.Addr, upstream string, n int) error {
+// AcquireFor is like [Budget.Acquire], but also counts the units for a share, and can return a *[BulkheadError].
+func (b *Budget) AcquireFor(client netip.Addr, share Share, n int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
 	if err := b.checkLimit(client, n); err != nil {
 		return err
 	}
-	if err := b.checkBulkhead(upstream, b.byUpstream[upstream].units+n, b.used+n); err != nil {
+	if err := b.checkBulkhead(share, b.byShare[share].units+n, b.used+n); err != nil {
 		return err
 	}
 
 	b.add(client, n)
-	b.addToUpstream(upstream, n)
+	b.addToShare(share, n)
 	return nil
 }
 
-// ReleaseFor returns n units that count for a client and an upstream.
-func (b *Budget) ReleaseFor(client netip.Addr, upstream string, n int) {
+// ReleaseFor returns n units that count for a client and a share.
+func (b *Budget) ReleaseFor(client netip.Addr, share Share, n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
 	b.add(client, -n)
-	b.addToUpstream(upstream, -n)
+	b.addToShare(share, -n)
 }
 
-// Transfer lets n units that have been acquired count for another upstream. If that upstream has no room for them, it
+// Transfer lets n units that have been acquired count for another share. If that share has no room for them, it
 // returns a *[BulkheadError] and changes nothing. A transfer to [NoUpstream] never fails.
-func (b *Budget) Transfer(from, to string, n int) error {
+func (b *Budget) Transfer(from, to Share, n int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	if err := b.checkBulkhead(to, b.byUpstream[to].units+n, b.used); err != nil {
+	if err := b.checkBulkhead(to, b.byShare[to].units+n, b.used); err != nil {
 		return err
 	}
 
-	b.addToUpstream(from, -n)
-	b.addToUpstream(to, n)
+	b.addToShare(from, -n)
+	b.addToShare(to, n)
 	return nil
 }
 
-// checkBulkhead returns an error unless an upstream may come to hold so many units while so many are used in all. b.mu
-// must be held.
-func (b *Budget) checkBulkhead(upstream string, held, used int) error {
-	if b.limit.Total == 0 || upstream == NoUpstream || upstream == b.limit.OnlyUpstream {
+// checkBulkhead returns an error unless a share may come to hold so many units while so many are used in all. b.mu must
+// be held.
+func (b *Budget) checkBulkhead(share Share, held, used int) error {
+	if b.limit.Total == 0 || share.Upstream == NoUpstream || share.Upstream == b.limit.OnlyUpstream {
 		return nil
 	}
 
@@ -88,33 +107,33 @@ func (b *Budget) checkBulkhead(upstream string, held, used int) error {
 	if float64(held-1) < threshold(free, b.limit.Total) {
 		return nil
 	}
-	return &BulkheadError{Culprit: b.culprit(upstream)}
+	return &BulkheadError{Culprit: b.culprit(share)}
 }
 
-// culprit returns the [BulkheadError.Culprit] for a refused upstream. b.mu must be held.
-func (b *Budget) culprit(refused string) string {
+// culprit returns the [BulkheadError.Culprit] for a refused share. b.mu must be held.
+func (b *Budget) culprit(refused Share) Share {
 	largest := refused
 	withoutUpstream := b.used
-	for upstream, share := range b.byUpstream {
-		withoutUpstream -= share.units
-		if share.units > b.byUpstream[largest].units {
-			largest = upstream
+	for share, held := range b.byShare {
+		withoutUpstream -= held.units
+		if held.units > b.byShare[largest].units {
+			largest = share
 		}
 	}
 
-	own := b.byUpstream[refused]
+	own := b.byShare[refused]
 	switch {
-	case withoutUpstream > b.byUpstream[largest].units:
-		return NoUpstream
+	case withoutUpstream > b.byShare[largest].units:
+		return Share{}
 	case own.units > 0 && time.Since(own.since) >= minCulpritAge:
 		return refused
-	case largest == b.limit.OnlyUpstream:
-		return NoUpstream // it has no share to use up
+	case largest.Upstream == b.limit.OnlyUpstream:
+		return Share{} // it has no share to use up
 	}
 	return largest
 }
 
-// threshold returns how many units one upstream may hold while so many of the total are free.
+// threshold returns how many units one share may hold while so many of the total are free.
 func threshold(free, total int) float64 {
 	// With an eighth free, that is seven times what is free. The factor shrinks with the free part. If it stayed at
 	// seven, each service that hangs would take seven eighths of the rest, and the fourth would take the last unit.
@@ -122,16 +141,16 @@ func threshold(free, total int) float64 {
 	return 7 * freeEighths * float64(free)
 }
 
-// addToUpstream changes what an upstream holds by n units. b.mu must be held.
-func (b *Budget) addToUpstream(upstream string, n int) {
-	if upstream == NoUpstream {
+// addToShare changes what a share holds by n units. b.mu must be held.
+func (b *Budget) addToShare(share Share, n int) {
+	if share.Upstream == NoUpstream {
 		return
 	}
-	if b.byUpstream == nil {
-		b.byUpstream = map[string]share{}
+	if b.byShare == nil {
+		b.byShare = map[Share]holding{}
 	}
 
-	held := b.byUpstream[upstream]
+	held := b.byShare[share]
 	switch {
 	case held.units == 0:
 		held.since = time.Now()
@@ -144,8 +163,8 @@ func (b *Budget) addToUpstream(upstream string, n int) {
 	held.units += n
 
 	if held.units != 0 {
-		b.byUpstream[upstream] = held
+		b.byShare[share] = held
 	} else {
-		delete(b.byUpstream, upstream)
+		delete(b.byShare, share)
 	}
 }

@@ -16,7 +16,7 @@ var anyClient netip.Addr
 // fill takes one unit after the other for an upstream until it is refused, and returns how many it has got. With a
 // single upstream, that is seven eighths of the total, unless the bulkhead does not apply to it.
 func fill(budget *Budget, upstream string) (units int) {
-	for budget.AcquireFor(anyClient, upstream, 1) == nil {
+	for budget.AcquireFor(anyClient, Requests.For(upstream), 1) == nil {
 		units++
 	}
 	return units
@@ -76,7 +76,7 @@ func TestNothingIsRefusedBelowSevenEighths(t *testing.T) {
 			budget := New("test", Limit{Total: total}, nil)
 			budget.Force(anyClient, others) // takes these units without any check
 
-			if err := budget.AcquireFor(anyClient, "shop", sevenEighths-others); err != nil {
+			if err := budget.AcquireFor(anyClient, Requests.For("shop"), sevenEighths-others); err != nil {
 				t.Fatalf("of %d units, others hold %d: %v", total, others, err)
 			}
 		}
@@ -88,7 +88,7 @@ func TestLargeRequestDoesNotTakeTheLastEighth(t *testing.T) {
 	t.Parallel()
 	budget := New("test", Limit{Total: 800}, nil)
 
-	err := budget.AcquireFor(anyClient, "shop", 701) // one more than seven eighths
+	err := budget.AcquireFor(anyClient, Requests.For("shop"), 701) // one more than seven eighths
 
 	if _, isBulkhead := errors.AsType[*BulkheadError](err); !isBulkhead || budget.Used() != 0 {
 		t.Errorf("got %v with %d units in use, want a BulkheadError and none", err, budget.Used())
@@ -104,7 +104,7 @@ func TestUpstreamsThatHangTogetherGetEqualShares(t *testing.T) {
 	// Three upstreams take turns at asking for a unit, and never release one.
 	held := make([]int, 3)
 	for i := range 3000 { // more than the budget has
-		if budget.AcquireFor(anyClient, fmt.Sprint("service-", i%3), 1) == nil {
+		if budget.AcquireFor(anyClient, Requests.For(fmt.Sprint("service-", i%3)), 1) == nil {
 			held[i%3]++
 		}
 	}
@@ -149,7 +149,7 @@ func TestCulpritOfARefusal(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				budget := New("test", Limit{Total: 800}, nil)
-				if err := budget.AcquireFor(anyClient, test.others, 600); err != nil {
+				if err := budget.AcquireFor(anyClient, Requests.For(test.others), 600); err != nil {
 					t.Fatal(err)
 				}
 				time.Sleep(time.Hour)
@@ -159,11 +159,11 @@ func TestCulpritOfARefusal(t *testing.T) {
 				for range 100 * units {
 					// At this pace, all units are replaced once per shopHolds.
 					time.Sleep(test.shopHolds / time.Duration(units))
-					budget.ReleaseFor(anyClient, "shop", 1)
+					budget.ReleaseFor(anyClient, Requests.For("shop"), 1)
 					fill(budget, "shop")
 				}
 
-				if err := budget.AcquireFor(anyClient, "shop", 1); err == nil || err.Error() != test.want {
+				if err := budget.AcquireFor(anyClient, Requests.For("shop"), 1); err == nil || err.Error() != test.want {
 					t.Errorf("got the error %v, want %s", err, test.want)
 				}
 			})
@@ -178,7 +178,7 @@ func TestBurstBesideAnOldStreamIsNotBlamed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		budget := New("test", Limit{Total: 800}, nil)
-		if err := budget.AcquireFor(anyClient, "blog", 1); err != nil {
+		if err := budget.AcquireFor(anyClient, Requests.For("blog"), 1); err != nil {
 			t.Fatal(err)
 		}
 		fill(budget, "shop")
@@ -187,7 +187,7 @@ func TestBurstBesideAnOldStreamIsNotBlamed(t *testing.T) {
 		fill(budget, "blog")
 
 		const want = "upstream shop has used up its share of the node"
-		if err := budget.AcquireFor(anyClient, "blog", 1); err == nil || err.Error() != want {
+		if err := budget.AcquireFor(anyClient, Requests.For("blog"), 1); err == nil || err.Error() != want {
 			t.Errorf("got the error %v, want %s", err, want)
 		}
 	})
@@ -199,14 +199,14 @@ func TestOnlyUpstreamIsNotBlamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		budget := New("test", Limit{Total: 800, OnlyUpstream: "shop"}, nil)
 		// More than the seven eighths of other upstreams. The bulkhead refuses "login" before the last 20 are gone.
-		if err := budget.AcquireFor(anyClient, "shop", 780); err != nil {
+		if err := budget.AcquireFor(anyClient, Requests.For("shop"), 780); err != nil {
 			t.Fatal(err)
 		}
 
 		fill(budget, "login")
 
 		const want = "the node is nearly full"
-		if err := budget.AcquireFor(anyClient, "login", 1); err == nil || err.Error() != want {
+		if err := budget.AcquireFor(anyClient, Requests.For("login"), 1); err == nil || err.Error() != want {
 			t.Errorf("got the error %v, want %s", err, want)
 		}
 	})
@@ -223,7 +223,7 @@ func TestOverdrawnBudgetHasNoRoomForATransfer(t *testing.T) {
 	budget.SetLimit(Limit{Total: 8})
 
 	// Transfer makes that unit count for the shop, which only the bulkhead can refuse.
-	if err := budget.Transfer(NoUpstream, "shop", 1); err == nil {
+	if err := budget.Transfer(Share{}, Requests.For("shop"), 1); err == nil {
 		t.Error("the upstream has got another unit")
 	}
 }
@@ -235,13 +235,13 @@ func TestUpstreamWithoutUnitsIsForgotten(t *testing.T) {
 	// One unit passes through two upstreams, and is released.
 	err := errors.Join(
 		budget.Acquire(anyClient, 1),
-		budget.Transfer(NoUpstream, "login", 1),
-		budget.Transfer("login", "shop", 1),
+		budget.Transfer(Share{}, Requests.For("login"), 1),
+		budget.Transfer(Requests.For("login"), Requests.For("shop"), 1),
 	)
-	budget.ReleaseFor(anyClient, "shop", 1)
+	budget.ReleaseFor(anyClient, Requests.For("shop"), 1)
 
-	if err != nil || budget.Used() != 0 || len(budget.byUpstream) != 0 {
+	if err != nil || budget.Used() != 0 || len(budget.byShare) != 0 {
 		t.Errorf("got the error %v, %d units in use and the upstreams %v, want none",
-			err, budget.Used(), budget.byUpstream)
+			err, budget.Used(), budget.byShare)
 	}
 }

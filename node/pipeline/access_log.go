@@ -151,7 +151,7 @@ func (req *request) recordRefusal(status int, took time.Duration) {
 			Caller:   cmp.Or(customer, user, req.Client.IP.String()),
 			Reason:   cmp.Or(reason, p.Phrase()),
 			Cause:    err.Error(),
-			Culprit:  culpritOf(err),
+			Culprit:  culpritOf(err).Upstream,
 			Limit:    req.limits.RejectedByID(),
 			LimitKey: limitKey,
 			Setting:  setting.Of(err, p.Setting, routeKey),

@@ -135,9 +135,9 @@ type admission struct {
 
 	// upstream is the upstream of the route. The request's memory and its position in a queue count for it.
 	upstream string
-	// countedFor is whose share of server.max_in_flight the request uses at the moment: that upstream, the
-	// authorization service, or [budget.NoUpstream].
-	countedFor string
+	// countedFor is the share of server.max_in_flight that the request uses at the moment. It belongs to that upstream,
+	// the authorization service, or [budget.NoUpstream].
+	countedFor budget.Share
 }
 
 // begin initializes the admission of a request. It takes nothing yet.
@@ -156,7 +156,8 @@ func (a *admission) admit(upstream string) error {
 	}
 
 	inflight := a.budgets.inflight
-	err := inflight.AcquireFor(a.client, upstream, 1)
+	share := budget.Requests.For(upstream)
+	err := inflight.AcquireFor(a.client, share, 1)
 	if errors.Is(err, budget.ErrPerClient) {
 		const key = setting.Path("server.max_in_flight_per_client")
 		return problem.TooManyConnections.Because("%s is %d", key, inflight.Limit().PerClient)
@@ -170,21 +171,21 @@ func (a *admission) admit(upstream string) error {
 	}
 
 	a.isInflight = true
-	a.countedFor = upstream
+	a.countedFor = share
 	return nil
 }
 
-// countFor lets the admitted request use an upstream's share of server.max_in_flight, instead of any other. If that
-// share is used up, the error is [problem.Overloaded].
-func (a *admission) countFor(upstream string) error {
-	if a.countedFor == upstream {
+// countFor lets the admitted request use this share of server.max_in_flight, instead of any other. If the share is used
+// up, the error is [problem.Overloaded].
+func (a *admission) countFor(share budget.Share) error {
+	if a.countedFor == share {
 		return nil
 	}
 
-	if err := a.budgets.inflight.Transfer(a.countedFor, upstream, 1); err != nil {
+	if err := a.budgets.inflight.Transfer(a.countedFor, share, 1); err != nil {
 		return problem.Overloaded.Because("%w; %w", err, explainCapacity(a.config))
 	}
-	a.countedFor = upstream
+	a.countedFor = share
 	return nil
 }
 
@@ -223,8 +224,8 @@ func (a *admission) holdUntilSent(resp *response) {
 	// Copy the fields, because another request may reuse this admission before the response is sent.
 	inflight := a.budgets.inflight
 	client := a.client
-	upstream := a.countedFor
-	resp.afterSend(func() { inflight.ReleaseFor(client, upstream, 1) })
+	share := a.countedFor
+	resp.afterSend(func() { inflight.ReleaseFor(client, share, 1) })
 }
 
 // releaseInflight stops counting the request as in progress.
@@ -239,7 +240,7 @@ func (a *admission) releaseInflight() {
 func (a *admission) enterQueue() error {
 	queued := &a.budgets.queued
 
-	err := queued.AcquireFor(a.client, a.upstream, 1)
+	err := queued.AcquireFor(a.client, budget.Queue.For(a.upstream), 1)
 	if errors.Is(err, budget.ErrTotal) {
 		err = errors.New("too many requests are queued")
 	}
@@ -250,12 +251,14 @@ func (a *admission) enterQueue() error {
 	return nil
 }
 
-func (a *admission) leaveQueue() { a.budgets.queued.ReleaseFor(a.client, a.upstream, 1) }
+func (a *admission) leaveQueue() {
+	a.budgets.queued.ReleaseFor(a.client, budget.Queue.For(a.upstream), 1)
+}
 
 // reserveMemory takes bytes from server.max_buffered_bytes until the response is sent. If they are not available,
 // the error is [problem.Overloaded].
 func (a *admission) reserveMemory(bytes int) error {
-	err := a.budgets.memory.AcquireFor(a.client, a.upstream, bytes)
+	err := a.budgets.memory.AcquireFor(a.client, budget.Buffers.For(a.upstream), bytes)
 	if errors.Is(err, budget.ErrTotal) || errors.Is(err, budget.ErrPerClient) {
 		return problem.Overloaded.Because(noMemory, maxBuffered, a.config.Server.MaxBufferedBytes)
 	}
@@ -293,11 +296,11 @@ func (a *admission) holdMemoryUntilSent(resp *response) {
 	// Copy the fields, because another request may reuse this admission before the response is sent.
 	memory := a.budgets.memory
 	client := a.client
-	upstream := a.upstream
+	share := budget.Buffers.For(a.upstream)
 	bytes := a.memory
 	a.memory = 0
 
-	resp.afterSend(func() { memory.ReleaseFor(client, upstream, bytes) })
+	resp.afterSend(func() { memory.ReleaseFor(client, share, bytes) })
 }
 
 // reservable returns how many more bytes the request could get if no other request held any.
@@ -306,6 +309,6 @@ func (a *admission) reservable() int { return a.budgets.memory.Limit().PerClient
 // releaseMemory returns all that reserveMemory has taken.
 func (a *admission) releaseMemory() {
 	if a.memory > 0 {
-		a.budgets.memory.ReleaseFor(a.client, a.upstream, a.memory)
+		a.budgets.memory.ReleaseFor(a.client, budget.Buffers.For(a.upstream), a.memory)
 	}
 }

@@ -30,8 +30,8 @@ func (req *request) AdmitBackground() (release func(), ok bool) {
 	// Copy these, because another request may reuse req before the fetch ends.
 	inflight := req.pipeline.budgets.inflight
 	fetches := &req.pipeline.budgets.background
-	route := req.route.Label
-	upstream := req.route.Bulkhead
+	route := budget.Requests.For(req.route.Label)
+	upstream := budget.Requests.For(req.route.Bulkhead)
 
 	// The client does not wait for the fetch, so the fetch must not count toward its max_in_flight_per_client.
 	var noClient netip.Addr

@@ -25,7 +25,9 @@ func (req *request) bulkheadAtAdmission() string {
 }
 
 // enterBulkhead counts the request for the upstream of its route, unless it is counted already.
-func (req *request) enterBulkhead() error { return req.admission.countFor(req.route.Bulkhead) }
+func (req *request) enterBulkhead() error {
+	return req.admission.countFor(budget.Requests.For(req.route.Bulkhead))
+}
 
 // isFromBulkhead reports whether a bulkhead has caused err.
 func isFromBulkhead(err error) bool {
@@ -33,10 +35,10 @@ func isFromBulkhead(err error) bool {
 	return ok
 }
 
-// culpritOf returns the [budget.BulkheadError.Culprit] in err, or "" if a bulkhead has not caused it.
-func culpritOf(err error) string {
+// culpritOf returns the [budget.BulkheadError.Culprit] in err, or the zero Share if a bulkhead has not caused it.
+func culpritOf(err error) budget.Share {
 	if full, ok := errors.AsType[*budget.BulkheadError](err); ok {
 		return full.Culprit
 	}
-	return ""
+	return budget.Share{}
 }

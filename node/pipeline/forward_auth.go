@@ -6,6 +6,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/forwardauth"
@@ -49,7 +50,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 			exchange.Injector = tracing.Injector()
 
 			// Many routes can wait for this service, so meanwhile, the request counts for the service's bulkhead.
-			return req.admission.countFor(service.Upstream().Name())
+			return req.admission.countFor(budget.Requests.For(service.Upstream().Name()))
 		},
 	}
 
