@@ -40,10 +40,19 @@ type BulkheadError struct {
 
 // Error implements error.
 func (e *BulkheadError) Error() string {
-	if e.Culprit.Upstream == NoUpstream {
+	upstream := e.Culprit.Upstream
+	if upstream == NoUpstream {
 		return "the node is nearly full"
 	}
-	return "upstream " + e.Culprit.Upstream + " has used up its share of the node"
+
+	switch e.Culprit.Kind {
+	case Queue:
+		return "the queue for upstream " + upstream + " is full"
+	case Buffers:
+		return "the buffers for upstream " + upstream + " are full"
+	default:
+		return "upstream " + upstream + " has used up its share of the node"
+	}
 }
 
 // holding is what a [Share] holds.

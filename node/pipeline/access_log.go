@@ -140,6 +140,7 @@ func (req *request) recordRefusal(status int, took time.Duration) {
 			routeKey = req.route.Key
 		}
 		user := auth.PrintableName(req.principal.User)
+		culprit := culpritOf(err)
 		_, limitKey := req.limits.RejectedBy()
 		customer, reason := req.limits.RejectionInWords()
 		if req.response.serviceError != nil {
@@ -151,7 +152,8 @@ func (req *request) recordRefusal(status int, took time.Duration) {
 			Caller:   cmp.Or(customer, user, req.Client.IP.String()),
 			Reason:   cmp.Or(reason, p.Phrase()),
 			Cause:    err.Error(),
-			Culprit:  culpritOf(err).Upstream,
+			Culprit:  culprit.Upstream,
+			Share:    culprit.Kind,
 			Limit:    req.limits.RejectedByID(),
 			LimitKey: limitKey,
 			Setting:  setting.Of(err, p.Setting, routeKey),

@@ -1,17 +1,19 @@
 package status
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
 	"github.com/rs/zerolog"
 
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
-// This file reports the upstreams whose bulkhead is full: as problems for the whole cluster, and as events and log
-// lines for this node. Package budget decides which upstream is to blame for a refusal.
+// This file reports the bulkheads that are full: as problems for the whole cluster, and as events and log lines for
+// this node. Package budget decides which bulkhead is to blame for a refusal.
 
 // maxBulkheadAge is how long a bulkhead counts as full after it has caused a refusal.
 const maxBulkheadAge = 10 * time.Second
@@ -29,46 +31,61 @@ func isRefusedByBulkhead(view *View, route string) bool {
 }
 
 // fullBulkheads returns the culprits of the recent refusals, sorted.
-func fullBulkheads(refusals []refusal.Refusal, now time.Time) (upstreams []string) {
+func fullBulkheads(refusals []refusal.Refusal, now time.Time) (shares []budget.Share) {
 	for _, r := range refusals {
 		if showsFullBulkhead(r, now) {
-			upstreams = append(upstreams, r.Culprit)
+			shares = append(shares, r.Share.For(r.Culprit))
 		}
 	}
 
-	slices.Sort(upstreams)
-	return slices.Compact(upstreams)
+	slices.SortFunc(shares, func(a, b budget.Share) int {
+		return cmp.Or(cmp.Compare(a.Upstream, b.Upstream), cmp.Compare(a.Kind, b.Kind))
+	})
+	return slices.Compact(shares)
 }
 
-// bulkheadProblems lists the upstreams that have used up their share of any node.
+// bulkheadProblems lists the bulkheads that are full on any node.
 func bulkheadProblems(view *View) (problems []Problem) {
-	for _, upstream := range fullBulkheads(view.Refusals, view.Now) {
-		isInBulkhead := func(r Route) bool { return routes.BulkheadName(r.Upstreams, r.Backups) == upstream }
+	for _, share := range fullBulkheads(view.Refusals, view.Now) {
+		isInBulkhead := func(r Route) bool { return routes.BulkheadName(r.Upstreams, r.Backups) == share.Upstream }
+		upstream := "upstream " + share.Upstream + nameRoutes(view, isInBulkhead)
 
-		problems = append(problems, Problem{
-			Kind:    "bulkhead",
-			Subject: upstream,
-			Text:    "upstream " + upstream + nameRoutes(view, isInBulkhead) + " has used up its share of a node",
-			Cause: "further requests for it get a 503; if it hangs, lower its timeout_ms, " +
-				"and if it is only busy, add nodes or memory",
-		})
+		// Clients alone can fill the queue and the buffers, while the upstream is idle. So those are not its fault.
+		problem := Problem{Kind: "bulkhead", Subject: share.Upstream}
+		switch share.Kind {
+		case budget.Queue:
+			problem.Text = "the queue for " + upstream + " is full on a node"
+			problem.Cause = "further requests that would wait for a limit get a 503; " +
+				"raise that limit, or lower its wait_ms"
+		case budget.Buffers:
+			problem.Text = "the buffers for " + upstream + " are full on a node"
+			problem.Cause = "further bodies get a 503; look for slow clients or slow responses, " +
+				"or raise server.max_buffered_bytes"
+		default:
+			problem.Text = upstream + " has used up its share of a node"
+			problem.Cause = "further requests for it get a 503; if it hangs, lower its timeout_ms, " +
+				"and if it is only busy, add nodes or memory"
+		}
+		problems = append(problems, problem)
 	}
 	return problems
 }
 
 // diffBulkheads logs and emits events for the bulkheads that have become full, or no longer are.
-func diffBulkheads(before, after []string, emit emitFunc, log *zerolog.Logger) {
-	for _, upstream := range after {
-		if !slices.Contains(before, upstream) {
-			emit("bulkhead", severityError, "bulkhead full", upstream, "has used up its share of this node")
-			log.Warn().Str("upstream", upstream).Msg("upstream has used up its share of the node")
+func diffBulkheads(before, after []budget.Share, emit emitFunc, log *zerolog.Logger) {
+	for _, share := range after {
+		if !slices.Contains(before, share) {
+			kind := string(share.Kind)
+			emit("bulkhead", severityError, "bulkhead full", share.Upstream, "has a full bulkhead (%s)", kind)
+			log.Warn().Str("upstream", share.Upstream).Str("share", kind).Msg("bulkhead is full")
 		}
 	}
 
-	for _, upstream := range before {
-		if !slices.Contains(after, upstream) {
-			emit("bulkhead", severityInfo, "bulkhead has room", upstream, "no longer causes refusals")
-			log.Info().Str("upstream", upstream).Msg("upstream no longer causes refusals")
+	for _, share := range before {
+		if !slices.Contains(after, share) {
+			kind := string(share.Kind)
+			emit("bulkhead", severityInfo, "bulkhead has room", share.Upstream, "has room again (%s)", kind)
+			log.Info().Str("upstream", share.Upstream).Str("share", kind).Msg("bulkhead has room again")
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/cluster"
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
@@ -40,8 +41,8 @@ type clusterState struct {
 	purges   map[string]cache.KnownPurge
 	slow     slowParts
 
-	// fullBulkheads has the upstreams that have used up their share of this node.
-	fullBulkheads []string
+	// fullBulkheads has the shares of this node that are used up.
+	fullBulkheads []budget.Share
 
 	// unresolved has the error for each upstream whose name does not resolve on this node.
 	unresolved map[string]string

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
@@ -47,8 +48,9 @@ type Refusal struct {
 	Cause   string    `json:"cause"`             // as in the "error" field of the access log
 	Setting string    `json:"setting,omitempty"` // such as routes[2].rate_limit
 
-	// Culprit is the upstream that has used up its share of the node, if that has caused the refusal.
-	Culprit string `json:"culprit,omitempty"`
+	// Culprit and Share name the full bulkhead that has caused the refusal, if any: its upstream, and what it holds.
+	Culprit string      `json:"culprit,omitempty"`
+	Share   budget.Kind `json:"share,omitempty"`
 
 	// Limit and LimitKey name the bucket that has rejected the request, for GET /limits/LIMIT?key=KEY.
 	Limit    string `json:"limit,omitempty"`
