@@ -8,7 +8,7 @@ import (
 // NoUpstream stands for the upstream of units that wait for none. The bulkhead does not apply to them.
 const NoUpstream = ""
 
-// Share is the part of a budget that one bulkhead limits.
+// Share is the part of a budget that one bulkhead limits. Two shares of one upstream compete like two upstreams.
 type Share struct {
 	Upstream string
 	Kind     Kind
@@ -20,6 +20,7 @@ type Kind string
 // The kinds of shares. The admin API shows these values.
 const (
 	Requests Kind = "requests" // requests in progress
+	Streams  Kind = "streams"  // WebSockets and event streams that the upstream has accepted
 	Queue    Kind = "queue"    // requests that wait for a limit
 	Buffers  Kind = "buffers"  // memory for bodies
 )
@@ -46,6 +47,8 @@ func (e *BulkheadError) Error() string {
 	}
 
 	switch e.Culprit.Kind {
+	case Streams:
+		return "the streams of upstream " + upstream + " have used up their share of the node"
 	case Queue:
 		return "the queue for upstream " + upstream + " is full"
 	case Buffers:

@@ -3,6 +3,8 @@ package pipeline
 import (
 	"errors"
 
+	"github.com/valyala/fasthttp"
+
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
 )
 
@@ -27,6 +29,33 @@ func (req *request) bulkheadAtAdmission() string {
 // enterBulkhead counts the request for the upstream of its route, unless it is counted already.
 func (req *request) enterBulkhead() error {
 	return req.admission.countFor(budget.Requests.For(req.route.Bulkhead))
+}
+
+// countAsStream moves a WebSocket or an event stream to the share for the streams of its upstream, or replaces it with
+// a 503 if that is full. Streams stay for hours, so they would otherwise leave their upstream no room for its pages.
+//
+// The response decides what a stream is. If the request did, clients of a service that hangs could fill both shares.
+func (req *request) countAsStream() {
+	resp := &req.response
+	isWebSocket := resp.header().StatusCode() == fasthttp.StatusSwitchingProtocols
+	isEventStream := resp.hasBodyStream() && resp.isEventStream()
+	if !isWebSocket && !isEventStream {
+		return
+	}
+
+	// A stream such as the output of a language model stays a request. The upstream has begun work that has effects or
+	// costs money, so it is too late to refuse it.
+	if req.Method != fasthttp.MethodGet || req.limits.HasCostInBody() {
+		return
+	}
+
+	if err := req.admission.countFor(budget.Streams.For(req.admission.upstream)); err != nil {
+		// Bill the request like one that was refused at its admission.
+		req.outcome.hasFailed = true
+		req.outcome.upstream.WasSent = false
+
+		req.respondWithError(err) // closes an event stream; startWebSocket closes a tunnel
+	}
 }
 
 // isFromBulkhead reports whether a bulkhead has caused err.

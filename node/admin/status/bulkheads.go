@@ -50,9 +50,12 @@ func bulkheadProblems(view *View) (problems []Problem) {
 		isInBulkhead := func(r Route) bool { return routes.BulkheadName(r.Upstreams, r.Backups) == share.Upstream }
 		upstream := "upstream " + share.Upstream + nameRoutes(view, isInBulkhead)
 
-		// Clients alone can fill the queue and the buffers, while the upstream is idle. So those are not its fault.
+		// Clients alone can fill the queue and the buffers while the upstream is idle, so it is not blamed for them.
 		problem := Problem{Kind: "bulkhead", Subject: share.Upstream}
 		switch share.Kind {
+		case budget.Streams:
+			problem.Text = "the streams of " + upstream + " have used up their share of a node"
+			problem.Cause = "further WebSockets and event streams get a 503; add nodes or memory"
 		case budget.Queue:
 			problem.Text = "the queue for " + upstream + " is full on a node"
 			problem.Cause = "further requests that would wait for a limit get a 503; " +

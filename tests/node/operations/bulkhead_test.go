@@ -64,6 +64,29 @@ routes:
 	}
 }
 
+// The upstream is healthy and still serves its pages, so the advice for one that hangs would mislead.
+func TestOperatorSeesThatStreamsHaveUsedUpTheirShare(t *testing.T) {
+	t.Parallel()
+	node, shop := nodetest.Start(t, `
+routes:
+  - {name: blog, path: /blog, upstream: "http://127.0.0.1:1"}
+  - {name: shop, path: /shop, upstream: "${UPSTREAM}"}
+`, "max_in_flight: 8", "max_in_flight_per_client: 8")
+	shop.Handle(nodetest.BeginResponse)
+
+	for range 7 { // seven eighths of max_in_flight
+		_, responses := nodetest.Dial(t, node, "GET /shop?events HTTP/1.1\r\nHost: a\r\n\r\n")
+		testutil.Must(http.ReadResponse(responses, nil))
+	}
+	node.Get("/shop?events").CheckProblem(t, http.StatusServiceUnavailable, "overloaded")
+
+	nodetest.WaitForLog(t, node, "bulkhead is full", `"share":"streams"`)
+	expectOnlyProblem(t, node, "the streams of upstream "+shop.Addr+" (route shop) have used up their share of a node")
+	if got := node.Metrics().Sum("gateway_inflight_rejected_total"); got != 1 {
+		t.Errorf("the metric has %g rejected requests, want 1", got)
+	}
+}
+
 // Strangers can fill the queue or the buffers for an upstream that is idle. If the status blamed that upstream, the
 // operator would look for a hang that does not exist.
 func TestOperatorSeesThatTheQueueOrTheBuffersAreFull(t *testing.T) {
