@@ -110,11 +110,11 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 		return result // the caller closes the stream
 	}
 
-	// If the request failed because the client's body could not be read, report that instead. upload.err is valid after
-	// Close, which waits for the upload.
+	// If the request failed because the client's body could not be read, report that instead. Close waits for the
+	// upload, so its error is known then.
 	stream.Close()
-	if result.Outcome != Answered && stream.upload != nil && stream.upload.err != nil {
-		return Result{Outcome: ClientBodyFailed, Err: stream.upload.err}
+	if err := stream.uploadError(); err != nil && result.Outcome != Answered {
+		return Result{Outcome: ClientBodyFailed, Err: err}
 	}
 	return result
 }
@@ -208,9 +208,21 @@ func (s *http2Stream) Read(p []byte) (int, error) {
 		// Clients routinely cancel streams, which says nothing about the server.
 		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(s.ctx.Err(), context.Canceled) {
 			s.recordLateFailure()
+			err = cmp.Or(s.uploadError(), err) // a failed upload resets the stream, and err does not say why
 		}
 		return n, err
 	}
+}
+
+// uploadError returns a *[BodyError] if reading the client's body has failed so far, and otherwise nil.
+func (s *http2Stream) uploadError() error {
+	if s.upload == nil {
+		return nil
+	}
+	if err := s.upload.err.Load(); err != nil {
+		return err
+	}
+	return nil
 }
 
 // recordLateFailure records a failure after the response header. No further try can follow it.
@@ -268,7 +280,7 @@ type upload struct {
 	timeLimit time.Duration // the time allowed for the response header; restarts with each part from the client
 	lastRead  atomic.Int64  // Unix time in nanoseconds
 	done      chan struct{}
-	err       *BodyError // the error from reading the client's body; valid once done is closed
+	err       atomic.Pointer[BodyError] // from reading the client's body; is set before that resets the stream
 }
 
 // startUpload sends the body of req in the background.
@@ -284,14 +296,12 @@ func (t *http2) startUpload(s *http2Stream, req Request, timeLimit time.Duration
 	go func() {
 		defer close(u.done)
 
+		// u.Read keeps an error of the client's body. If the upstream has failed, reading the response reports that.
 		err := panics.Catch(t.options.log, req.ID, func() error { return s.SendBody(u, req.IdleTimeout) })
 		if errors.Is(err, panics.ErrPanic) {
+			u.err.Store(&BodyError{Err: err})
 			s.Abort()
-			err = &BodyError{Err: err}
 		}
-
-		// Keep only errors from the client's body. If the upstream has failed, reading the response reports that.
-		errors.As(err, &u.err)
 	}()
 	return u
 }
@@ -300,6 +310,9 @@ func (t *http2) startUpload(s *http2Stream, req Request, timeLimit time.Duration
 // postpones the deadline for the response header.
 func (u *upload) Read(p []byte) (int, error) {
 	n, err := u.body.Read(p)
+	if bodyErr, ok := errors.AsType[*BodyError](err); ok {
+		u.err.Store(bodyErr)
+	}
 
 	now := time.Now()
 	u.lastRead.Store(now.UnixNano())

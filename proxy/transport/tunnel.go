@@ -28,6 +28,7 @@ type Tunnel struct {
 	upstream    *conn
 	client      net.Conn
 	idleTimeout time.Duration
+	hasTimedOut bool // is set at the end of Run
 
 	lastActivity   atomic.Int64 // Unix time in nanoseconds
 	received, sent atomic.Int64 // bytes from and to the client
@@ -70,7 +71,11 @@ func (t *Tunnel) Run(client net.Conn) {
 	t.finishOneWay(client, err)
 
 	toUpstream.Wait()
+	t.hasTimedOut = time.Since(t.lastActiveAt()) >= t.idleTimeout
 }
+
+// HasTimedOut reports whether the idle timeout has ended Run. It is valid once the tunnel is closed.
+func (t *Tunnel) HasTimedOut() bool { return t.hasTimedOut }
 
 // BytesTransferred returns the number of bytes received from and sent to the client.
 func (t *Tunnel) BytesTransferred() (received, sent int64) { return t.received.Load(), t.sent.Load() }

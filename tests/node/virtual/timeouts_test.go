@@ -207,14 +207,15 @@ func TestIdleStreamsAreClosed(t *testing.T) {
 		if got != "data: once\n\n" || !errors.Is(err, io.ErrUnexpectedEOF) {
 			b.Errorf("the stream has %q and %v, want one event and an unexpected EOF", got, err)
 		}
-		// The log says that it was cut short, after the 12 bytes of that event.
-		node.expectLog("incomplete message from the upstream", `"bytes_out":12`)
+		// The log says that it was cut short, after the 12 bytes of that event, and why.
+		node.expectLog("incomplete message from the upstream", `"bytes_out":12`, "idle_timeout_ms is 200")
 
 		// A WebSocket lives while it is used, and is closed afterwards.
 		got, err = readUntilIdleTimeout(node.useWebSocket())
 		if got != "" || err != nil {
 			b.Errorf("the idle WebSocket has %q and %v, want only its end", got, err)
 		}
+		node.expectLog(`"status":101`, "idle_timeout_ms is 200")
 
 		synctest.Wait()
 		if ended.Load() != 2 {
@@ -498,5 +499,35 @@ func TestBufferedUploadReachesTheUpstreamOnlyWhenComplete(t *testing.T) {
 		}
 
 		b.must(node.expectResponse(r, http.StatusOK).Body.Close())
+	})
+}
+
+// A WebSocket that has lived for longer than idle_timeout_ms is no error if both sides close it.
+func TestWebSocketThatEndsNormallyIsNotLoggedAsIdle(t *testing.T) {
+	t.Parallel()
+	const messages = 3 // of one byte each
+	upstream := func(w http.ResponseWriter, _ *http.Request) {
+		conn, rw, _ := http.NewResponseController(w).Hijack()
+		defer conn.Close()
+		_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\n"+
+			"Connection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+		_, _ = io.CopyN(io.Discard, rw, messages)
+	}
+
+	inBubble(t, upstream, func(b *bubble) {
+		node := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", idle_timeout_ms: 200}]`)
+		conn, responses := node.dial(webSocketRequest)
+		node.expectResponse(responses, 101)
+
+		for range messages {
+			time.Sleep(100 * time.Millisecond)
+			_, _ = io.WriteString(conn, "x")
+		}
+		b.must(conn.Close())
+		time.Sleep(time.Second)
+
+		if line := node.log.Line(`"status":101`); line == "" || strings.Contains(line, `"error"`) {
+			b.Errorf("got the log line %q, want one without an error", line)
+		}
 	})
 }
