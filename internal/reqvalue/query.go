@@ -70,20 +70,26 @@ const maxNesting = 32
 // isPartOf reports whether a key refers to the named parameter or to a part of it. The key must have exactly the
 // letters and digits of the name, ignoring case. After them, a bracket or a NUL can be followed by anything.
 func isPartOf(key, name string) bool {
-	rest := strings.Map(foldLetter, name) // the letters and digits that the key still has to match
+	rest := skipPunctuation(name) // what the key still has to match
 	for i, r := range key {
 		if rest == "" && i > 0 && (r == '[' || r == ']' || r == 0) {
 			return true
 		}
 
 		if letter := foldLetter(r); letter >= 0 {
-			if !strings.HasPrefix(rest, string(letter)) {
+			want, size := utf8.DecodeRuneInString(rest)
+			if foldLetter(want) != letter {
 				return false
 			}
-			rest = rest[utf8.RuneLen(letter):]
+			rest = skipPunctuation(rest[size:])
 		}
 	}
 	return rest == "" && key != ""
+}
+
+// skipPunctuation returns text from its first letter or digit on.
+func skipPunctuation(text string) string {
+	return strings.TrimLeftFunc(text, func(r rune) bool { return foldLetter(r) < 0 })
 }
 
 // foldLetter returns a letter or a digit in lower case, and -1 for other characters.
@@ -98,7 +104,7 @@ func foldLetter(r rune) rune {
 // returns the remaining query and the number of removed pairs.
 func WithoutParameter(query, name string) (rest string, removed int) {
 	pairs := strings.Split(strings.TrimPrefix(query, "?"), "&")
-	kept := slices.DeleteFunc(pairs, func(pair string) bool { return hasReading(pair, name) })
+	kept := slices.DeleteFunc(pairs, func(pair string) bool { return HasParameter("?"+pair, name) })
 	if len(kept) == len(pairs) {
 		return query, 0
 	}
@@ -106,25 +112,9 @@ func WithoutParameter(query, name string) (rest string, removed int) {
 	return WithPair("", strings.Join(kept, "&")), len(pairs) - len(kept)
 }
 
-// CutParameter is like [WithoutParameter], but returns the removed pairs as they were sent, for [WithPair].
-func CutParameter(query, name string) (rest, pairs string) {
-	var removed []string
-	for pair := range strings.SplitSeq(strings.TrimPrefix(query, "?"), "&") {
-		if hasReading(pair, name) {
-			removed = append(removed, pair)
-		}
-	}
-	if len(removed) == 0 {
-		return query, ""
-	}
-
-	rest, _ = WithoutParameter(query, name)
-	return rest, strings.Join(removed, "&")
-}
-
-// hasReading reports whether some server may read a key=value pair as the named parameter.
-func hasReading(pair, name string) bool {
-	for range Readings("?"+pair, name) {
+// HasParameter reports whether some server may find the named parameter in a query; see [Readings].
+func HasParameter(query, name string) bool {
+	for range Readings(query, name) {
 		return true
 	}
 	return false

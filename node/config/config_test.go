@@ -289,7 +289,7 @@ func TestInvalidAuthentication(t *testing.T) {
 
 	expectErrors(t, "jwt_cookie: a=b", `jwt_cookie: must be a cookie name, got "a=b"`)
 	expectErrors(t, "jwt_query: a=b", `jwt_query: must be the name of a parameter`)
-	expectErrors(t, "jwt_query: k\napi_key_auth: {query: k}", `differ from api_key_auth.query, got "k"`)
+	expectErrors(t, "jwt_query: k\napi_key_auth: {query: K}", `jwt_query: must differ from api_key_auth.query`)
 	expectErrors(t, "jwt: {algorithms: [none]}", "jwt.algorithms[0]: ")
 	expectErrors(t, `jwt: {secret: a, audience: ""}`, "jwt.audience: must have an element")
 	expectErrors(t, `jwt: {secret: a, audience: "${NONE:-}"}`, "jwt.audience: must have an element")

@@ -13,6 +13,7 @@ func TestReadingCredentialsDoesNotAllocate(t *testing.T) {
 	pipeline, _ := newTestPipeline(t, `
 jwt: {secret: a-secret-that-only-the-tests-use-0123456}
 jwt_cookie: session
+jwt_query: access_token
 routes: [{path: /, auth_required: true, respond: {}}]`)
 
 	route := pipeline.Snapshot().Routes[0]
@@ -40,7 +41,11 @@ routes: [{path: /, auth_required: true, respond: {}}]`)
 		t.Fatalf("got %q, %q, %q and %v, want all three credentials", got.Authorization, got.APIKey, got.Cookie, err)
 	}
 
-	if n := testing.AllocsPerRun(100, func() { _, _ = reader.read(route) }); n > 0 {
+	readAll := func() {
+		reader.begin(header, pipeline.Snapshot(), "?a=1&b=2")
+		_, _ = reader.read(route)
+	}
+	if n := testing.AllocsPerRun(100, readAll); n > 0 {
 		t.Errorf("got %g allocations, want none", n)
 	}
 }

@@ -86,6 +86,7 @@ func (req *request) setResponseHeaders() {
 	req.response.setOwnHeaders(&req.limits, req.service.Cookies, req.label == labelPreflight)
 	req.response.applyHeaderRules(req.service.Denial != nil, req)
 	req.keepUsagePrivate() // the rules can come from defaults
+	req.credentials.removeTokenFromRedirect(req.response.header(), &req.Client)
 
 	isLong := req.response.hasBodyStream() || req.response.hasLargeBody()
 	hasUnreadUpload := req.body.preventsKeepAlive(isLong)

@@ -99,7 +99,7 @@ func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
 		host, _ := header.SplitHost(value)
 		value = strings.TrimSuffix(host, ".")
 	}
-	return value, req.credentials.isForAPIKeys(name)
+	return value, req.credentials.isForSecrets(name)
 }
 
 // RemoveRepeated implements [limits.Values].

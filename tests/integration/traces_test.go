@@ -146,6 +146,7 @@ func TestTraceHasEveryAttempt(t *testing.T) {
 		Otel:     traces.URL,
 		Upstream: harness.StartUpstream(t).URL,
 		Sections: `
+jwt_query: jwt
 routes:
   - path: "/users/*"
     upstream: ${UPSTREAM}
@@ -154,8 +155,9 @@ routes:
 `,
 	})
 
-	// The upstream fails twice with a 503, and the route allows two retries. No span may show the value "hidden".
-	resp := node.Get("/users/1?fail=2&token=hidden", "Authorization", bearer(t, "u"), "X-Request-ID", "traced")
+	// The upstream fails twice with a 503, and the route allows two retries. No span may show the query.
+	token := harness.Token(t, "u")
+	resp := node.Get("/users/1?fail=2&token=hidden&jwt="+token, "Accept", "text/event-stream", "X-Request-ID", "traced")
 	if resp.Status != http.StatusOK {
 		t.Fatalf("got status %d, want 200", resp.Status)
 	}
@@ -180,7 +182,7 @@ routes:
 	}
 
 	for _, span := range traces.received() {
-		if strings.Contains(span.String(), "hidden") {
+		if strings.Contains(span.String(), "hidden") || strings.Contains(span.String(), token) {
 			t.Errorf("a span reveals the query: %s", span)
 		}
 	}

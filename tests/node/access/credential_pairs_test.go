@@ -108,7 +108,7 @@ api_keys:
 defaults:
   upstream: "${UPSTREAM}"
   request_headers:
-    set: {X-Cookie: "{cookie:session}", X-Header: "{header:X-API-Key}", X-Query: "{query:k} {query:t}", X-Uri: "{uri}"}
+    set: {X-Cookie: "{cookie:session}", X-Header: "{header:X-API-Key}", X-Query: "{query:k}{query:t}", X-Uri: "{uri}"}
   rate_limit: {key_by: ip, rps: 10000}   # also for failed attempts
 routes:
   - {path: /required, auth_required: true}

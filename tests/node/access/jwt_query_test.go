@@ -42,11 +42,13 @@ routes: [{path: /a, upstream: "${UPSTREAM}", auth_required: true}]`)
 
 		resp.CheckStatus(t, test.name, test.wantStatus)
 	}
+	nodetest.WaitForLog(t, node, "jwt_query applies only to WebSockets and event streams")
 }
 
 func TestWhatUpstreamsGetOfAJWTInTheQuery(t *testing.T) {
 	t.Parallel()
 	token := harness.Token(t, "ann")
+	service := nodetest.StartAuthService(t, func(http.ResponseWriter, *http.Request) {})
 
 	tests := []struct {
 		name       string
@@ -78,11 +80,32 @@ func TestWhatUpstreamsGetOfAJWTInTheQuery(t *testing.T) {
 			wantQuery:  "a=1",
 		},
 		{
-			name:       "all values on a route without authentication",
+			name:       "no other value on a route with authentication",
+			forwardJWT: "true",
+			target:     "/optional?jwt=forged&a=1",
+			accept:     "text/event-stream",
+			wantQuery:  "a=1",
+		},
+		{
+			name:       "the JWT on a public route, but nothing that was hidden with it",
+			forwardJWT: "false",
+			target:     "/public?jwt=a.b.c&a=1&a=2;jwt",
+			accept:     "text/html",
+			wantQuery:  "a=1&jwt=a.b.c",
+		},
+		{
+			name:       "the application's own values on a public route",
 			forwardJWT: "false",
 			target:     "/public?JWT=a%20b&a=1&jwt=c",
 			accept:     "text/html",
-			wantQuery:  "a=1&JWT=a%20b&jwt=c",
+			wantQuery:  "JWT=a%20b&a=1&jwt=c",
+		},
+		{
+			name:       "nothing that the authorization service has not seen",
+			forwardJWT: "true",
+			target:     "/service?a=1&jwt=a.b.c;a=2",
+			accept:     "text/event-stream",
+			wantQuery:  "a=1",
 		},
 	}
 	for _, test := range tests {
@@ -94,6 +117,7 @@ jwt_query: jwt
 forward_jwt: `+test.forwardJWT+`
 routes:
   - {path: /optional, upstream: "${UPSTREAM}", auth_optional: true}
+  - {path: /service, upstream: "${UPSTREAM}", forward_auth: {url: "`+service+`"}}
   - {path: /public, upstream: "${UPSTREAM}"}`)
 			upstream.Handle(echoQuery)
 
@@ -137,22 +161,51 @@ jwt_query: jwt
 routes:
   - {path: /dead, upstream: "http://127.0.0.1:1", auth_required: true}
   - {path: /service, upstream: "${UPSTREAM}", forward_auth: {url: "`+service+`"}}
-  - {path: /away, redirect: {to: "https://other.example/b"}}
   - {path: /limited, respond: {}, rate_limit: {rate: 1, per: day, burst: 1, key_by: "query:jwt"}}`)
 
 	valid := harness.Token(t, "ann")
-	for _, token := range []string{valid, valid[:len(valid)/2], "not-a-jwt"} {
-		for _, path := range []string{"/dead", "/service", "/away", "/limited", "/limited", "/unknown"} {
-			resp := node.Get(path+"?jwt="+token+"&a=1", "Accept", "text/event-stream", "X-Request-Id", "last"+path)
-
-			if location := resp.Header.Get("Location"); path == "/away" && location != "https://other.example/b?a=1" {
-				t.Errorf("got a redirect to %q, want one without the token", location)
-			}
+	for _, token := range []string{valid, valid[:len(valid)/2]} {
+		get := func(path string) harness.Response {
+			return node.Get(path+"?jwt="+token+"&a=1", "Accept", "text/event-stream")
 		}
+		get("/dead")
+		get("/service")
+		get("/limited").CheckStatus(t, "the first request with a token", http.StatusOK)
+		last := get("/limited")
+		last.CheckStatus(t, "the second request with a token", http.StatusTooManyRequests)
 
-		nodetest.WaitForLog(t, node, "last/unknown")
+		nodetest.WaitForLog(t, node, last.Header.Get("X-Request-Id"))
 		if text := node.Log.String() + node.AdminRequest("GET", "/refusals", "").Body; strings.Contains(text, token) {
 			t.Errorf("the log or the refusals contain %q:\n%s", token, text)
+		}
+	}
+}
+
+// Whether the gateway or the upstream redirects, the JWT stays at the host that the client has sent it to.
+func TestRedirectKeepsAJWTInTheQueryOnlyForTheSameHost(t *testing.T) {
+	t.Parallel()
+	node, upstream := nodetest.Start(t, `
+jwt_query: jwt
+routes:
+  - {path: /away, redirect: {to: "https://other.example/b"}}
+  - {path: /app, upstream: "${UPSTREAM}", auth_required: true}`)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Location", r.Header.Get("X-To")+r.URL.RawQuery)
+		w.WriteHeader(http.StatusFound)
+	})
+	token := harness.Token(t, "ann")
+
+	for _, test := range []struct{ path, to, want string }{
+		{"/away", "", "https://other.example/b"},
+		{"/app", "https://other.example/login?next=/app?", "https://other.example/login?next=/app?jwt="},
+		{"/app", "//other.example/?", "//other.example/?jwt="},
+		{"/app", "/b?", "/b?jwt=" + token},
+		{"/app", node.URL("/b?"), node.URL("/b?jwt=" + token)},
+	} {
+		resp := node.Get(test.path+"?jwt="+token, "Accept", "text/event-stream", "X-To", test.to)
+
+		if got := resp.Header.Get("Location"); got != test.want {
+			t.Errorf("%s to %q: got a redirect to %q, want %q", test.path, test.to, got, test.want)
 		}
 	}
 }
