@@ -35,7 +35,7 @@ func (v *Verifier) Recheck(p *Principal) error {
 	name := strings.TrimPrefix(p.User, revocation.APIKeyUser)
 	k, secretExpiry := v.storedKeys.Find(p.key.hash)
 	switch {
-	case p.key.isConfigured:
+	case p.key.isConfigured && k == nil:
 		return fmt.Errorf("%w: the API key %s was removed from the configuration", ErrOutdated, name)
 	case k != nil && k.IsDeleted:
 		return fmt.Errorf("%w: the API key %s was deleted", ErrOutdated, name)

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -50,7 +51,7 @@ type callerState struct {
 	cancel       context.CancelFunc // cancels the request
 	stopUpstream func()             // is set if cancel does not stop the upstream call
 
-	checks int
+	checks int   // how often the caller was due to be checked
 	ended  error // an *endedError, once the caller is shut out
 }
 
@@ -78,6 +79,13 @@ func (req *request) watchCaller() {
 func (req *request) watchCallerUntilSent() {
 	watched := &req.pipeline.callers
 	c := req.caller
+
+	// A name from a middleware can refer to Fiber's buffers, which the next request reuses.
+	c.mu.Lock()
+	for i, name := range c.users {
+		c.users[i] = strings.Clone(name)
+	}
+	c.mu.Unlock()
 
 	req.outcome.isCallerKept = true
 	req.response.afterSend(func() { watched.release(c) })

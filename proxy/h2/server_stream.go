@@ -281,6 +281,7 @@ func (s *Stream) EndWithTrailers(trailers map[string]string) {
 		c.encodeField(name, value)
 	}
 	c.appendBlock(s.id, true)
+	s.sentAll = true
 
 	// Set the error before the lock is released, so that no DATA frame follows the trailers.
 	err := streamError{s.id, canceled}

@@ -1,9 +1,11 @@
 package h2
 
 import (
+	"context"
 	"io"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"testing/synctest"
 
 	"github.com/valyala/fasthttp"
@@ -97,5 +99,24 @@ func TestLargeTrailersWaitForClient(t *testing.T) {
 
 		expectQueuedAtMost(t, server, 128<<10) // 64 KiB (maxQueued), and room for the block that has crossed that
 		conn.expectUsable(2*requests + 1)
+	})
+}
+
+// The body fails once the stream is aborted. If that caused a reset, a gRPC client could report INTERNAL, and retry.
+func TestNoErrorFollowsEarlyTrailers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		conn := dialPipe(t, newServer(func(stream *Stream, ctx *fasthttp.RequestCtx) {
+			end := onRead(func() { stream.EndWithTrailers(map[string]string{"grpc-status": "7"}) })
+			ctx.Response.SetBodyStream(io.MultiReader(end, iotest.ErrReader(context.Canceled)), unknownLength)
+		}))
+
+		conn.beginPost(1, "/")
+
+		conn.expect(1, "200")
+		if got := conn.nextHeaderValue("grpc-status"); got != "7" {
+			t.Errorf("got the status %q in the trailers, want 7", got)
+		}
+		conn.expect(1, "NO_ERROR") // the client can stop sending
 	})
 }

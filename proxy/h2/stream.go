@@ -307,8 +307,17 @@ func (s *stream) lockForHeader() error {
 	}
 }
 
-// reset sends RST_STREAM and aborts the stream.
-func (s *stream) reset(code errorCode) { s.conn.reset(s.id, code, streamError{s.id, code}) }
+// reset sends RST_STREAM and aborts the stream, unless [Stream.EndWithTrailers] has ended it. A client may discard even
+// a complete response after a reset with an error code (RFC 9113 section 8.1).
+func (s *stream) reset(code errorCode) {
+	s.conn.mu.Lock()
+	hasEnded := s.isResponse && s.sentAll && s.err != nil
+	s.conn.mu.Unlock()
+
+	if !hasEnded {
+		s.conn.reset(s.id, code, streamError{s.id, code})
+	}
+}
 
 // removeAndUnlock removes a stream that is no longer used, and unlocks conn.mu. If the stream is still open and
 // isIncomplete is set, the peer gets RST_STREAM with code.

@@ -145,7 +145,7 @@ func (t *Tunnel) finishOneWay(to net.Conn, err error) {
 	}
 }
 
-// Stop makes Run return, unless it waits for the client to read. Any goroutine can call it, even before Run.
+// Stop makes Run return, unless it waits only for the client. Any goroutine can call it, even before Run.
 func (t *Tunnel) Stop() {
 	t.interrupted.Store(true)
 	_ = t.upstream.SetDeadline(longAgo)

@@ -201,6 +201,5 @@ func requestOf(c fiber.Ctx) *Request {
 
 // SetUser names the user who sends the request. The claims are treated like a token's claims.
 func SetUser(c fiber.Ctx, name string, claims map[string]string) {
-	name = strings.Clone(name) // Fiber's strings are reused with the request, and the check for blocks can outlive it
 	c.RequestCtx().SetUserValue(identityKey{}, &Identity{User: name, Claims: claims})
 }

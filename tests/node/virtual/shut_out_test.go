@@ -83,7 +83,7 @@ func TestShortRequestOfAShutOutCallerCompletes(t *testing.T) {
 
 	inBubble(t, shutOutAndRespond, func(b *bubble) {
 		g = b.start(withKeys(privateRoute, "ann", "bob"))
-		time.Sleep(callerCheckIsDue)
+		time.Sleep(999 * time.Millisecond) // the worst moment: a check is about to run
 
 		if got := g.get("/x", "X-API-Key", "key-of-ann"); got != http.StatusOK {
 			b.Errorf("got status %d, want 200", got)
@@ -91,8 +91,21 @@ func TestShortRequestOfAShutOutCallerCompletes(t *testing.T) {
 	})
 }
 
-// callerCheckIsDue is how long after its start a gateway is just about to check its callers.
-const callerCheckIsDue = time.Second - time.Millisecond
+// Closing the client's connection is not enough, because nothing reads from it once the client has closed its side.
+// In virtual time, the gateway cannot close it at all.
+func TestShutOutWebSocketLetsGoOfItsUpstream(t *testing.T) {
+	t.Parallel()
+	inBubble(t, echoWebSocket, func(b *bubble) {
+		g := b.start(withKeys(privateRoute, "ann", "bob"))
+		_, r := g.dial(strings.Replace(webSocketRequest, "Host:", "X-API-Key: key-of-ann\r\nHost:", 1))
+		g.expectResponse(r, http.StatusSwitchingProtocols)
+
+		g.reload(withKeys(privateRoute, "bob"))
+		time.Sleep(4 * time.Second)
+
+		g.expectLog(`"status":401`, "ended in progress")
+	})
+}
 
 func TestExpiryAndReloadEndNothing(t *testing.T) {
 	t.Parallel()
