@@ -42,7 +42,8 @@ var (
 type Limit struct {
 	// Total and PerClient are in the budget's unit. 0 means no limit.
 	Total, PerClient int
-	// OnlyUpstream is exempt from the bulkhead, because there is no other upstream to leave room for. It may be empty.
+	// OnlyUpstream is exempt from the bulkhead, because there is no other upstream to leave room for. Only its
+	// streams are not, which must leave room for its other requests. It may be empty.
 	OnlyUpstream string
 }
 

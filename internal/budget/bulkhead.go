@@ -110,7 +110,8 @@ func (b *Budget) Transfer(from, to Share, n int) error {
 // checkBulkhead returns an error unless a share may come to hold so many units while so many are used in all. b.mu must
 // be held.
 func (b *Budget) checkBulkhead(share Share, held, used int) error {
-	if b.limit.Total == 0 || share.Upstream == NoUpstream || share.Upstream == b.limit.OnlyUpstream {
+	isAlone := share.Upstream == b.limit.OnlyUpstream && share.Kind != Streams
+	if b.limit.Total == 0 || share.Upstream == NoUpstream || isAlone {
 		return nil
 	}
 

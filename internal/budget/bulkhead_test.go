@@ -163,7 +163,8 @@ func TestCulpritOfARefusal(t *testing.T) {
 					fill(budget, "shop")
 				}
 
-				if err := budget.AcquireFor(anyClient, Requests.For("shop"), 1); err == nil || err.Error() != test.want {
+				err := budget.AcquireFor(anyClient, Requests.For("shop"), 1)
+				if err == nil || err.Error() != test.want {
 					t.Errorf("got the error %v, want %s", err, test.want)
 				}
 			})

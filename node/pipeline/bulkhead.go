@@ -50,10 +50,7 @@ func (req *request) countAsStream() {
 	}
 
 	if err := req.admission.countFor(budget.Streams.For(req.admission.upstream)); err != nil {
-		// Bill the request like one that was refused at its admission.
-		req.outcome.hasFailed = true
-		req.outcome.upstream.WasSent = false
-
+		req.outcome.isDiscarded = true
 		req.respondWithError(err) // closes an event stream; startWebSocket closes a tunnel
 	}
 }

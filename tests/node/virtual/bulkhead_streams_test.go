@@ -140,13 +140,16 @@ func TestRefusedStreamIsNeitherBilledNorAFailure(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			inBubble(t, serveOrHang, func(b *bubble) {
 				clients := b.startCrowd(blogAndShopWith(`breaker: {failures: 2, failure_ratio: 0.1}
-    rate_limit: {name: calls, key_by: global, quota: 1000, per: day}`))
+    rate_limit:
+      - {name: calls, key_by: global, quota: 1000, per: day}
+      - {name: load, key_by: global, rate: 1, per: day, burst: 100, cost_from: "header:X-Cost"}`))
 
 				clients.openMany(test.request)
 				time.Sleep(time.Second)
 
 				clients.expectLog(`"status":503`, "the streams of upstream 192.0.2.1:80 have used up their share")
 				clients.expectUsed("calls", everybody, upstreamShare)
+				clients.expectUsed("load", everybody, tooMany)
 				clients.expectStatus("/shop/item", http.StatusOK)
 			})
 		})
@@ -160,6 +163,21 @@ func TestPagesAreServedBesideTheirStreamsAndAServiceThatHangs(t *testing.T) {
 		clients.expectAdmitted("/shop/events", 40, 40)
 
 		clients.pileUp(b.Context(), "/blog/hang", tooMany)
+
+		clients.expectStatus("/shop/item", http.StatusOK)
+	})
+}
+
+// The only upstream of a node need not leave room for another, but its streams must leave room for its pages.
+func TestStreamsOfTheOnlyUpstreamLeaveRoomForItsPages(t *testing.T) {
+	inBubble(t, serveOrHang, func(b *bubble) {
+		clients := b.startCrowd(`
+server: {max_in_flight: 64, trusted_proxies: [127.0.0.1]}
+routes: [{path: "/shop/*", upstream: "http://192.0.2.1"}]`)
+
+		if got := clients.openMany(openEvents); got != upstreamShare {
+			b.Errorf("%d streams were admitted, want %d", got, upstreamShare)
+		}
 
 		clients.expectStatus("/shop/item", http.StatusOK)
 	})
