@@ -28,19 +28,24 @@ func Parameter(query, name string) string {
 // which older libraries treat like "&". For example, the readings of id in "?ID=1&a=2;id=3" are 1 and 3.
 func Readings(query, name string) iter.Seq[string] {
 	return func(yield func(value string) bool) {
-		read := func(pair string) (more bool) {
-			key, value, _ := strings.Cut(pair, "=")
-			return !canReadAs(unescape(key), name) || yield(unescape(value))
-		}
+		forEachReading(query, name, yield)
+	}
+}
 
-		for pair := range strings.SplitSeq(strings.TrimPrefix(query, "?"), "&") {
-			if !read(pair) {
+// forEachReading implements [Readings]. As a function of its own, it allocates nothing.
+func forEachReading(query, name string, yield func(value string) bool) {
+	read := func(pair string) (more bool) {
+		key, value, _ := strings.Cut(pair, "=")
+		return !canReadAs(unescape(key), name) || yield(unescape(value))
+	}
+
+	for pair := range strings.SplitSeq(strings.TrimPrefix(query, "?"), "&") {
+		if !read(pair) {
+			return
+		}
+		for piece := range strings.SplitSeq(pair, ";") {
+			if piece != pair && !read(piece) {
 				return
-			}
-			for piece := range strings.SplitSeq(pair, ";") {
-				if piece != pair && !read(piece) {
-					return
-				}
 			}
 		}
 	}
