@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"math"
 	"net"
 	"net/http"
 	"os"
@@ -15,7 +14,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/spf13/cobra"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
@@ -103,14 +101,7 @@ func (a *app) serve(options node.Options) error {
 	hangups := make(chan os.Signal, 1)
 	signal.Notify(hangups, syscall.SIGHUP)
 
-	// Set the Go runtime's soft memory limit to 90% of the cgroup's limit, unless GOMEMLIMIT is set. Without either,
-	// there is no limit, and options.MemoryLimit stays 0.
-	limit, err := memlimit.Set()
-	options.MemoryLimitErr = err
-	if limit < math.MaxInt {
-		options.MemoryLimit = int(limit)
-	}
-
+	setMemoryLimit(&options)
 	options.Version = a.program.Version
 	options.Commit = a.program.commit()
 	options.Middleware = a.program.Middleware
