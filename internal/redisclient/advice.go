@@ -49,13 +49,16 @@ func (c *Client) Advice(err error) string {
 	case has("noperm", "the user executing the script", "acl failure in script"):
 		return "give the user in Redis the ACL permissions that docs/operate/redis.md lists, " +
 			"for the keys of redis.key_prefix"
-	case c.mode != ModeCluster && has("moved ", "crossslot", "clusterdown", "not allowed in cluster mode"):
+	case c.mode != ModeCluster && has("crossslot"):
+		return `write redis.key_prefix: "{gateway}" if the server hides its shards, ` +
+			"or set redis.mode to cluster for a Redis Cluster"
+	case c.mode != ModeCluster && has("moved ", "clusterdown", "not allowed in cluster mode"):
 		return "the server is part of a Redis Cluster: set redis.mode to cluster"
 	case has("cluster support disabled"):
 		return "the server is not part of a Redis Cluster: set redis.mode to standalone"
 	case c.mode == ModeStandalone && has("readonly "):
 		return "the server is a replica: use the address of the master, or set redis.mode to sentinel"
-	case c.mode == ModeCluster && has("unknown command 'cluster'"):
+	case c.mode == ModeCluster && has("unknown command 'cluster'", "command is not allowed"):
 		return "the server is not part of a Redis Cluster: " +
 			"set redis.mode to sentinel for a sentinel, or to standalone for a proxy"
 	case lacksCommand:

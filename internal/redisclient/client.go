@@ -77,6 +77,9 @@ type Client struct {
 	// connectAgain returns another client for the same Redis, with connections of its own.
 	connectAgain func() redis.UniversalClient
 
+	// fitsMode means that a probe has found redis.mode to fit the server, and no script has shown otherwise since.
+	fitsMode atomic.Bool
+
 	// unreadable maps each key whose last read has failed to its [scanPage], see [Client.readOrRepair].
 	unreadable sync.Map
 }

@@ -15,6 +15,7 @@ import (
 const (
 	rightsOfGateway  = "ACL SETUSER gateway on >PASSWORD "
 	rightsInCluster  = "on every server, and add `"
+	rightsWithBraces = "In the ACL, write\n`"
 	rightsOfSentinel = "On the sentinels, the user needs\n`"
 )
 
