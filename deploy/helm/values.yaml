@@ -59,7 +59,8 @@ service:
 adminService:
   enabled: false
 
-# More manifests, such as an Ingress. Their values can contain templates, such as "{{ .Release.Name }}".
+# More manifests, such as an Ingress. Their values can contain templates, such as the name of the Service:
+# '{{ include "gateway-pro.fullname" . }}'.
 # For literal braces, as in a PrometheusRule, write {{`{{ $labels.instance }}`}}.
 extraObjects: []
 

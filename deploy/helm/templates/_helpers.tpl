@@ -1,10 +1,30 @@
-{{- define "gateway.selector" -}}
-app.kubernetes.io/name: gateway
-app.kubernetes.io/instance: {{ .Release.Name }}
+{{- /* All charts of a release share the names of templates, and others are called gateway too. Hence gateway-pro. */}}
+
+{{- /*
+The name of the main objects, the prefix of all others, and the instance in all selectors. It must never change: a
+selector is immutable, and the Secret and the volume are found by name.
+
+A dependency shares the release with other charts, so it appends its own name or alias. The limit is 53 characters, as
+for a release, which leaves 10 for suffixes such as -check-env. The hash keeps truncated names apart.
+*/}}
+{{- define "gateway-pro.fullname" -}}
+{{- $name := print .Release.Name "-" .Chart.Name | lower | replace "_" "-" }}
+{{- if .Chart.IsRoot }}
+  {{- .Release.Name }}
+{{- else if le (len $name) 53 }}
+  {{- $name }}
+{{- else }}
+  {{- trunc 44 $name }}-{{ sha256sum $name | trunc 8 }}
+{{- end }}
 {{- end }}
 
-{{- define "gateway.labels" -}}
-{{ include "gateway.selector" . }}
+{{- define "gateway-pro.selector" -}}
+app.kubernetes.io/name: gateway
+app.kubernetes.io/instance: {{ include "gateway-pro.fullname" . }}
+{{- end }}
+
+{{- define "gateway-pro.labels" -}}
+{{ include "gateway-pro.selector" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
@@ -13,21 +33,21 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 {{- end }}
 
-{{- define "gateway.redisSelector" -}}
+{{- define "gateway-pro.redisSelector" -}}
 app.kubernetes.io/name: redis
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ include "gateway-pro.fullname" . }}
 {{- end }}
 
 {{- /* Without a version, so that an upgrade of the chart does not restart Redis. */}}
-{{- define "gateway.redisLabels" -}}
-{{ include "gateway.redisSelector" . }}
+{{- define "gateway-pro.redisLabels" -}}
+{{ include "gateway-pro.redisSelector" . }}
 {{- with .Values.commonLabels }}
 {{ toYaml . }}
 {{- end }}
 {{- end }}
 
 {{- /* The fields that the pods of the gateway and of Redis have in common. */}}
-{{- define "gateway.podSpec" -}}
+{{- define "gateway-pro.podSpec" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false  # variables of Services must not change the configuration
 {{- range $field := list "imagePullSecrets" "serviceAccountName" "priorityClassName" "nodeSelector" "tolerations" }}
@@ -38,7 +58,7 @@ enableServiceLinks: false  # variables of Services must not change the configura
 {{- end }}
 
 {{- /* The fields that the containers of the gateway and of its check have in common. */}}
-{{- define "gateway.container" -}}
+{{- define "gateway-pro.container" -}}
 image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 resources: {{- toYaml .Values.resources | nindent 2 }}
@@ -51,24 +71,24 @@ volumeMounts:
   {{- with .Values.volumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}
 {{- end }}
 
-{{- define "gateway.env" -}}
+{{- define "gateway-pro.env" -}}
 - {name: GATEWAY_ENV, value: production}
-- {name: REDIS_ADDR, value: "{{ if .Values.redis.enabled }}{{ .Release.Name }}-redis:6379{{ else }}{{ .Values.redis.address }}{{ end }}"}
+- {name: REDIS_ADDR, value: "{{ if .Values.redis.enabled }}{{ include "gateway-pro.fullname" . }}-redis:6379{{ else }}{{ .Values.redis.address }}{{ end }}"}
 - name: POD_IP
   valueFrom: {fieldRef: {fieldPath: status.podIP}}
 {{- with .Values.env }}{{ toYaml . | nindent 0 }}{{ end }}
 {{- end }}
 
-{{- define "gateway.secret" -}}
-{{ .Values.existingSecret | default .Release.Name }}
+{{- define "gateway-pro.secret" -}}
+{{ .Values.existingSecret | default (include "gateway-pro.fullname" .) }}
 {{- end }}
 
-{{- define "gateway.minReplicas" -}}
+{{- define "gateway-pro.minReplicas" -}}
 {{ if .Values.autoscaling.enabled }}{{ .Values.autoscaling.minReplicas }}{{ else }}{{ .Values.replicas }}{{ end }}
 {{- end }}
 
 {{- /* What the objects of the chart need. The value config is merged into it. */}}
-{{- define "gateway.ownConfig" -}}
+{{- define "gateway-pro.ownConfig" -}}
 server:
   host: "0.0.0.0"
   port: 8080
@@ -83,26 +103,26 @@ admin:
 redis:
   addrs: ["${REDIS_ADDR:-}"]
   password: "${REDIS_PASSWORD:-}"
-  min_nodes: {{ include "gateway.minReplicas" . }}
+  min_nodes: {{ include "gateway-pro.minReplicas" . }}
 cluster:
   bind: "0.0.0.0:7946"
   advertise: "${POD_IP}"
-  join: ["{{ .Release.Name }}-gossip:7946"]
+  join: ["{{ include "gateway-pro.fullname" . }}-gossip:7946"]
   secret_key: ["${CLUSTER_SECRET_KEY}", "${CLUSTER_SECRET_KEY_OTHER:-}"]  # the second one is for key rotation
 log: {skip_probes: true}
 {{- end }}
 
 {{- /* A section of the value config replaces these sections. Merging would add our secret to the user's issuer. */}}
-{{- define "gateway.defaultConfig" -}}
+{{- define "gateway-pro.defaultConfig" -}}
 jwt: {secret: "${JWT_SECRET}", issuer: api-gateway}
 routes:
   - path: /api/status
     respond: {status: 200, body: '{"status": "up"}', headers: {Content-Type: application/json}}
 {{- end }}
 
-{{- define "gateway.config" -}}
-{{- $config := mustMergeOverwrite (include "gateway.ownConfig" . | fromYaml) (deepCopy .Values.config) }}
-{{- range $section, $default := include "gateway.defaultConfig" . | fromYaml }}
+{{- define "gateway-pro.config" -}}
+{{- $config := mustMergeOverwrite (include "gateway-pro.ownConfig" . | fromYaml) (deepCopy .Values.config) }}
+{{- range $section, $default := include "gateway-pro.defaultConfig" . | fromYaml }}
   {{- if not (hasKey $config $section) }}{{ $_ := set $config $section $default }}{{ end }}
 {{- end }}
 {{- if .Values.podMonitor.enabled }}
@@ -112,7 +132,7 @@ routes:
 {{- end }}
 {{- if .Values.adminService.enabled }}
   {{- $hosts := $config.admin.allowed_hosts | default list | toStrings }}
-  {{- $name := print .Release.Name "-admin" }}
+  {{- $name := print (include "gateway-pro.fullname" .) "-admin" }}
   {{- $qualified := print $name "." .Release.Namespace }}
   {{- $names := list $name $qualified (print $qualified ".svc") (print $qualified ".svc.cluster.local") }}
   {{- $_ := set $config.admin "allowed_hosts" (concat $hosts $names) }}
@@ -121,13 +141,13 @@ routes:
 {{- end }}
 
 {{- /* The protocol of server.port: http or https. */}}
-{{- define "gateway.scheme" -}}
+{{- define "gateway-pro.scheme" -}}
 {{- $tls := (.Values.config.server).tls | default dict }}
 {{- if or $tls.cert_file ($tls.acme | default dict).domains }}https{{ else }}http{{ end }}
 {{- end }}
 
 {{- /* With server.http_port, the main port is the one for https, even if a load balancer has the certificate. */}}
-{{- define "gateway.servicePort" -}}
-{{- $isSecure := or (eq (include "gateway.scheme" .) "https") (not (empty (.Values.config.server).http_port)) }}
+{{- define "gateway-pro.servicePort" -}}
+{{- $isSecure := or (eq (include "gateway-pro.scheme" .) "https") (not (empty (.Values.config.server).http_port)) }}
 {{- .Values.service.port | default (ternary 443 80 $isSecure) }}
 {{- end }}

@@ -8,22 +8,22 @@ Only a real upgrade renders the hook. In the output of helm template, it could r
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-check
-  labels: {{- include "gateway.labels" . | nindent 4 }}
+  name: {{ include "gateway-pro.fullname" . }}-check
+  labels: {{- include "gateway-pro.labels" . | nindent 4 }}
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 data:
   config.yaml: |
-    {{- include "gateway.config" . | nindent 4 }}
+    {{- include "gateway-pro.config" . | nindent 4 }}
 ---
 # The keys that the upgrade can change in the Secret of the chart. Random values are placeholders here.
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ .Release.Name }}-check-env
-  labels: {{- include "gateway.labels" . | nindent 4 }}
+  name: {{ include "gateway-pro.fullname" . }}-check-env
+  labels: {{- include "gateway-pro.labels" . | nindent 4 }}
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-weight: "-1"
@@ -35,8 +35,8 @@ stringData:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ .Release.Name }}-check
-  labels: {{- include "gateway.labels" . | nindent 4 }}
+  name: {{ include "gateway-pro.fullname" . }}-check
+  labels: {{- include "gateway-pro.labels" . | nindent 4 }}
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -49,12 +49,12 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: gateway-check  # the Services must not select this pod
-        app.kubernetes.io/instance: {{ .Release.Name }}
+        app.kubernetes.io/instance: {{ include "gateway-pro.fullname" . }}
         {{- with .Values.commonLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       # The sidecar of a service mesh would keep the Job running.
       annotations: {sidecar.istio.io/inject: "false", linkerd.io/inject: disabled}
     spec:
-      {{- include "gateway.podSpec" . | nindent 6 }}
+      {{- include "gateway-pro.podSpec" . | nindent 6 }}
       restartPolicy: Never
       securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
       {{- with (.Values.affinity).nodeAffinity }}
@@ -63,16 +63,16 @@ spec:
       containers:
         - name: check
           args: ["check", "/etc/gateway/config.yaml"]
-          {{- include "gateway.container" . | nindent 10 }}
-          env: {{- include "gateway.env" . | nindent 12 }}
+          {{- include "gateway-pro.container" . | nindent 10 }}
+          env: {{- include "gateway-pro.env" . | nindent 12 }}
           envFrom:
-            - secretRef: {name: {{ include "gateway.secret" . }}}
+            - secretRef: {name: {{ include "gateway-pro.secret" . }}}
             {{- if not .Values.existingSecret }}
-            - secretRef: {name: {{ .Release.Name }}-check-env}
+            - secretRef: {name: {{ include "gateway-pro.fullname" . }}-check-env}
             {{- end }}
             {{- with .Values.envFrom }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: config
-          configMap: {name: {{ .Release.Name }}-check}
+          configMap: {name: {{ include "gateway-pro.fullname" . }}-check}
         {{- with .Values.volumes }}{{ toYaml . | nindent 8 }}{{ end }}
 {{- end }}

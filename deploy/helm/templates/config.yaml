@@ -1,8 +1,8 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{- include "gateway.labels" . | nindent 4 }}
+  name: {{ include "gateway-pro.fullname" . }}
+  labels: {{- include "gateway-pro.labels" . | nindent 4 }}
 data:
   config.yaml: |
-    {{- include "gateway.config" . | nindent 4 }}
+    {{- include "gateway-pro.config" . | nindent 4 }}

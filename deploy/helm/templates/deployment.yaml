@@ -1,33 +1,33 @@
-{{- $config := include "gateway.config" . | fromYaml }}
-{{- $scheme := include "gateway.scheme" . | upper -}}
+{{- $config := include "gateway-pro.config" . | fromYaml }}
+{{- $scheme := include "gateway-pro.scheme" . | upper -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{- include "gateway.labels" . | nindent 4 }}
+  name: {{ include "gateway-pro.fullname" . }}
+  labels: {{- include "gateway-pro.labels" . | nindent 4 }}
 spec:
   {{- /* The autoscaler's choice must survive an upgrade, also by tools such as Argo CD, for which lookup finds nothing. */}}
-  {{- $running := lookup "apps/v1" "Deployment" .Release.Namespace .Release.Name }}
+  {{- $running := lookup "apps/v1" "Deployment" .Release.Namespace (include "gateway-pro.fullname" .) }}
   {{- if not .Values.autoscaling.enabled }}
   replicas: {{ .Values.replicas }}
   {{- else if $running }}
   replicas: {{ $running.spec.replicas }}
   {{- end }}
   selector:
-    matchLabels: {{- include "gateway.selector" . | nindent 6 }}
+    matchLabels: {{- include "gateway-pro.selector" . | nindent 6 }}
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   minReadySeconds: 5  # time to join the cluster
   template:
     metadata:
-      labels: {{- merge (dict) .Values.podLabels (include "gateway.labels" . | fromYaml) | toYaml | nindent 8 }}
+      labels: {{- merge (dict) .Values.podLabels (include "gateway-pro.labels" . | fromYaml) | toYaml | nindent 8 }}
       annotations:
         # Most of these settings cannot be reloaded, so changing them restarts the pods.
-        checksum/restart: {{ list .Values.redis.password .Values.podMonitor.enabled .Values.adminService.enabled (include "gateway.minReplicas" .) (pick .Values.config "server" "admin" "redis" "cluster") | toJson | sha256sum | trunc 8 | quote }}
+        checksum/restart: {{ list .Values.redis.password .Values.podMonitor.enabled .Values.adminService.enabled (include "gateway-pro.minReplicas" .) (pick .Values.config "server" "admin" "redis" "cluster") | toJson | sha256sum | trunc 8 | quote }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
-      {{- include "gateway.podSpec" . | nindent 6 }}
+      {{- include "gateway-pro.podSpec" . | nindent 6 }}
       # preStop, server.drain_timeout_ms and 5 s more.
       terminationGracePeriodSeconds: {{ add (div $config.server.drain_timeout_ms 1000) 10 }}
       securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
@@ -37,14 +37,14 @@ spec:
       {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints:
         {{- /* pod-template-hash spreads the new pods of a rollout evenly. */}}
-        {{- $ownPods := dict "labelSelector" (dict "matchLabels" (include "gateway.selector" $ | fromYaml)) "matchLabelKeys" (list "pod-template-hash") }}
+        {{- $ownPods := dict "labelSelector" (dict "matchLabels" (include "gateway-pro.selector" $ | fromYaml)) "matchLabelKeys" (list "pod-template-hash") }}
         {{- range . }}
         {{- merge (dict) . (hasKey . "labelSelector" | ternary dict $ownPods) | list | toYaml | nindent 8 }}
         {{- end }}
       {{- end }}
       containers:
         - name: gateway
-          {{- include "gateway.container" . | nindent 10 }}
+          {{- include "gateway-pro.container" . | nindent 10 }}
           args: ["-config", "/etc/gateway/config.yaml"]
           ports:
             - {name: http, containerPort: {{ $config.server.port }}}
@@ -53,9 +53,9 @@ spec:
             {{- end }}
             - {name: admin, containerPort: {{ $config.admin.port }}}
             - {name: gossip, containerPort: 7946}
-          env: {{- include "gateway.env" . | nindent 12 }}
+          env: {{- include "gateway-pro.env" . | nindent 12 }}
           envFrom:
-            - secretRef: {name: {{ include "gateway.secret" . }}}
+            - secretRef: {name: {{ include "gateway-pro.secret" . }}}
             {{- with .Values.envFrom }}{{ toYaml . | nindent 12 }}{{ end }}
           startupProbe:
             httpGet: {path: /health, port: http, scheme: {{ $scheme }}}
@@ -76,5 +76,5 @@ spec:
             preStop: {sleep: {seconds: 5}}
       volumes:
         - name: config
-          configMap: {name: {{ .Release.Name }}}
+          configMap: {name: {{ include "gateway-pro.fullname" . }}}
         {{- with .Values.volumes }}{{ toYaml . | nindent 8 }}{{ end }}

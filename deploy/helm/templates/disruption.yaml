@@ -1,10 +1,10 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{- include "gateway.labels" . | nindent 4 }}
+  name: {{ include "gateway-pro.fullname" . }}
+  labels: {{- include "gateway-pro.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
-    matchLabels: {{- include "gateway.selector" . | nindent 6 }}
+    matchLabels: {{- include "gateway-pro.selector" . | nindent 6 }}

@@ -3,11 +3,11 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{- include "gateway.labels" . | nindent 4 }}
+  name: {{ include "gateway-pro.fullname" . }}
+  labels: {{- include "gateway-pro.labels" . | nindent 4 }}
 spec:
   podSelector:
-    matchLabels: {{- include "gateway.selector" . | nindent 6 }}
+    matchLabels: {{- include "gateway-pro.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
     - ports:  # requests from all sources
@@ -19,7 +19,7 @@ spec:
         - {port: gossip}
       from:
         - podSelector:
-            matchLabels: {{- include "gateway.selector" . | nindent 14 }}
+            matchLabels: {{- include "gateway-pro.selector" . | nindent 14 }}
 {{- /* A rule without sources would allow all of them. */}}
 {{- if .Values.networkPolicy.metricsFrom }}
 ---
@@ -27,11 +27,11 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}-metrics
-  labels: {{- include "gateway.labels" . | nindent 4 }}
+  name: {{ include "gateway-pro.fullname" . }}-metrics
+  labels: {{- include "gateway-pro.labels" . | nindent 4 }}
 spec:
   podSelector:
-    matchLabels: {{- include "gateway.selector" . | nindent 6 }}
+    matchLabels: {{- include "gateway-pro.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
     - ports:

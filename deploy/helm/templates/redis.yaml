@@ -4,8 +4,8 @@
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  name: {{ .Release.Name }}-redis
-  labels: {{- include "gateway.redisLabels" . | nindent 4 }}
+  name: {{ include "gateway-pro.fullname" . }}-redis
+  labels: {{- include "gateway-pro.redisLabels" . | nindent 4 }}
   annotations: {helm.sh/resource-policy: keep}  # it has the API keys of all customers
 spec:
   accessModes: [ReadWriteOnce]
@@ -18,19 +18,19 @@ spec:
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ .Release.Name }}-redis
-  labels: {{- include "gateway.redisLabels" . | nindent 4 }}
+  name: {{ include "gateway-pro.fullname" . }}-redis
+  labels: {{- include "gateway-pro.redisLabels" . | nindent 4 }}
 spec:
   replicas: 1
   strategy: {type: Recreate}
   selector:
-    matchLabels: {{- include "gateway.redisSelector" . | nindent 6 }}
+    matchLabels: {{- include "gateway-pro.redisSelector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "gateway.redisLabels" . | nindent 8 }}
+      labels: {{- include "gateway-pro.redisLabels" . | nindent 8 }}
       annotations: {checksum/password: {{ .Values.redis.password | sha256sum | trunc 8 | quote }}}
     spec:
-      {{- include "gateway.podSpec" . | nindent 6 }}
+      {{- include "gateway-pro.podSpec" . | nindent 6 }}
       securityContext: {{- toYaml .Values.redis.podSecurityContext | nindent 8 }}
       containers:
         - name: redis
@@ -39,7 +39,7 @@ spec:
           command: [sh, -c, 'exec redis-server --protected-mode no --save "" --dir /data --appendonly {{ ternary "yes" "no" $volume.enabled }} --maxmemory 200mb --maxmemory-policy noeviction --requirepass "$REDIS_PASSWORD"']
           env:
             - name: REDIS_PASSWORD
-              valueFrom: {secretKeyRef: {name: {{ include "gateway.secret" . }}, key: REDIS_PASSWORD, optional: true}}
+              valueFrom: {secretKeyRef: {name: {{ include "gateway-pro.secret" . }}, key: REDIS_PASSWORD, optional: true}}
           ports:
             - {name: redis, containerPort: 6379}
           resources:
@@ -60,7 +60,7 @@ spec:
       volumes:
         - name: data
           {{- if $volume.enabled }}
-          persistentVolumeClaim: {claimName: {{ .Release.Name }}-redis}
+          persistentVolumeClaim: {claimName: {{ include "gateway-pro.fullname" . }}-redis}
           {{- else }}
           emptyDir: {}
           {{- end }}
@@ -68,10 +68,10 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-redis
-  labels: {{- include "gateway.redisLabels" . | nindent 4 }}
+  name: {{ include "gateway-pro.fullname" . }}-redis
+  labels: {{- include "gateway-pro.redisLabels" . | nindent 4 }}
 spec:
-  selector: {{- include "gateway.redisSelector" . | nindent 4 }}
+  selector: {{- include "gateway-pro.redisSelector" . | nindent 4 }}
   ports:
     - {name: redis, port: 6379, targetPort: redis}
 {{- if .Values.networkPolicy.enabled }}
@@ -80,17 +80,17 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}-redis
-  labels: {{- include "gateway.redisLabels" . | nindent 4 }}
+  name: {{ include "gateway-pro.fullname" . }}-redis
+  labels: {{- include "gateway-pro.redisLabels" . | nindent 4 }}
 spec:
   podSelector:
-    matchLabels: {{- include "gateway.redisSelector" . | nindent 6 }}
+    matchLabels: {{- include "gateway-pro.redisSelector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
     - ports:
         - {port: redis}
       from:
         - podSelector:
-            matchLabels: {{- include "gateway.selector" . | nindent 14 }}
+            matchLabels: {{- include "gateway-pro.selector" . | nindent 14 }}
 {{- end }}
 {{- end }}

@@ -1,10 +1,10 @@
 {{- if not .Values.existingSecret }}
-{{- $old := (lookup "v1" "Secret" .Release.Namespace .Release.Name).data | default dict }}
+{{- $old := (lookup "v1" "Secret" .Release.Namespace (include "gateway-pro.fullname" .)).data | default dict }}
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{- include "gateway.labels" . | nindent 4 }}
+  name: {{ include "gateway-pro.fullname" . }}
+  labels: {{- include "gateway-pro.labels" . | nindent 4 }}
   annotations: {helm.sh/resource-policy: keep}  # CLUSTER_SECRET_KEY decrypts the data in Redis and its backups
 type: Opaque
 data:

@@ -1,5 +1,5 @@
 {{- /* Combinations of values that cannot work, or of which one would be ignored. values.schema.json checks single values. */}}
-{{- $config := include "gateway.config" . | fromYaml }}
+{{- $config := include "gateway-pro.config" . | fromYaml }}
 {{- $redis := .Values.config.redis | default dict }}
 
 {{- if and .Values.existingSecret .Values.redis.password }}
@@ -21,7 +21,7 @@
 {{- if and (ne .Values.service.type "LoadBalancer") (or .Values.service.loadBalancerClass .Values.service.loadBalancerSourceRanges) }}
   {{- fail (printf "service.loadBalancerClass and loadBalancerSourceRanges need service.type LoadBalancer, got %s" .Values.service.type) }}
 {{- end }}
-{{- if and $config.server.http_port (eq (include "gateway.servicePort" .) "80") }}
+{{- if and $config.server.http_port (eq (include "gateway-pro.servicePort" .) "80") }}
   {{- fail "service.port must not be 80, which leads to config.server.http_port" }}
 {{- end }}
 {{- range $key, $port := dict "server.port" $config.server.port "server.http_port" $config.server.http_port "admin.port" $config.admin.port }}
@@ -47,7 +47,7 @@
     {{- fail (printf "env must not contain %s, which the chart sets" .name) }}
   {{- end }}
 {{- end }}
-{{- range $label, $_ := include "gateway.labels" (dict "Release" .Release "Chart" .Chart "Values" dict) | fromYaml }}
+{{- range $label, $_ := include "gateway-pro.labels" (dict "Release" .Release "Chart" .Chart "Values" dict) | fromYaml }}
   {{- if or (hasKey $.Values.commonLabels $label) (hasKey $.Values.podLabels $label) }}
     {{- fail (printf "commonLabels and podLabels must not contain %s, which the chart sets" $label) }}
   {{- end }}
