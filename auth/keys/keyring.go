@@ -8,8 +8,10 @@ package keys
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"net/http"
+	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -144,7 +146,8 @@ func (k *Keyring) IsReady() bool {
 	return time.Since(k.startedAt) >= maxStartTime || !slices.ContainsFunc(k.first, isPending)
 }
 
-// Failure returns why an issuer has no keys, or "" if all have keys or are still waiting for their first fetch.
+// Failure returns why a JWKS endpoint has given no keys, or "" if all have keys or are still waiting for their first
+// fetch. The issuer may still verify tokens with a secret or a key file. The text can have several lines.
 func (k *Keyring) Failure() string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -152,9 +155,15 @@ func (k *Keyring) Failure() string {
 	for _, name := range slices.Sorted(maps.Keys(k.sources)) {
 		source := k.sources[name]
 		_, loaded := source.current()
-		if err := source.failure.Load(); err != nil && !loaded {
-			return (*err).Error()
+		err := source.failure.Load()
+		if loaded || err == nil {
+			continue
 		}
+
+		if errors.Is(*err, errInvalidKeys) {
+			return source.host + " returned " + (*err).Error() // the errors of a download name the host themselves
+		}
+		return (*err).Error()
 	}
 	return ""
 }
@@ -200,8 +209,13 @@ func (k *Keyring) Open(file, jwksURL string, opened Sources) (Sources, error) {
 	}
 
 	if jwksURL != "" {
+		endpoint, err := url.Parse(jwksURL)
+		if err != nil {
+			return nil, errors.New("jwks_url is not a URL") // err quotes the URL, whose query can have a secret
+		}
 		sources = append(sources, k.findOrCreateSource(opened, kindJWKS, jwksURL, func() *Source {
 			return &Source{
+				host:     endpoint.Host,
 				read:     fetchJWKS(k.client, jwksURL),
 				parse:    parseJWKS,
 				schedule: newRefreshSchedule(jwksRefresh, jwksInterval),

@@ -71,6 +71,7 @@ func (s Sources) Find(algorithm, id string) ([]any, error) {
 type Source struct {
 	name     string // kind and location, as in "file /keys.pem"
 	kind     string // kindFile or kindJWKS
+	host     string // of a JWKS endpoint
 	read     func(ctx context.Context) ([]byte, error)
 	parse    func(text []byte) ([]key, error) // returns the valid keys, and an error for the others
 	schedule *refreshSchedule
@@ -155,7 +156,7 @@ func (s *Source) recordResult(err error) {
 
 	s.failure.Store(&err)
 	if _, loaded := s.current(); !loaded && time.Since(s.startedAt) >= maxStartTime {
-		s.log.Error().Err(err).Msg("cannot load JWT keys, tokens of this issuer get a 503")
+		s.log.Error().Err(err).Msg("cannot load JWT keys, tokens that need them get a 503")
 		return
 	}
 	s.log.Warn().Err(err).Msg("failed to refresh JWT keys, keeping cached keys")

@@ -1,6 +1,8 @@
 package operations
 
 import (
+	"io"
+	"net/http"
 	"strings"
 	"testing"
 
@@ -20,12 +22,42 @@ routes: [{path: /a, respond: {}, auth_required: true}]
 	var problems string
 	testutil.Eventually(t, "the status has the problem and its cause", func() bool {
 		problems, _ = statusOf(t, node)
-		return strings.Contains(problems, "a JWT issuer has no keys") &&
+		return strings.Contains(problems, "a jwks_url has given no keys") &&
 			strings.Contains(problems, "connection refused")
 	})
 
 	if line := node.Log.Line("hunter2"); line != "" || strings.Contains(problems, "hunter2") {
 		t.Errorf("the query of jwks_url is in the status %q or in the log line %q", problems, line)
+	}
+}
+
+// A team that moves from a secret to a JWKS has both for a while. The status must not say that all tokens fail.
+func TestEmptyJWKSBesideASecretIsReportedTruly(t *testing.T) {
+	t.Parallel()
+	provider := harness.StartUpstream(t)
+	provider.Handle(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, `{"keys": []}`) })
+	node, _ := nodetest.Start(t, `
+jwt:
+  secret: `+harness.Secret+`
+  jwks_url: "`+provider.URL+`/keys?api_key=hunter2"
+  jwks_allow_http: true
+  issuer: api-gateway
+  audience: []
+routes: [{path: /a, respond: {}, auth_required: true}]
+`)
+
+	var problems string
+	testutil.Eventually(t, "the status has a problem", func() bool {
+		problems, _ = statusOf(t, node)
+		return problems != ""
+	})
+
+	node.Get("/a", "Authorization", nodetest.TokenWith(t, nil)).CheckStatus(t, "a token with the secret", 200)
+	want := "a jwks_url has given no keys to node " + node.Cluster().Own().Name +
+		", so JWTs that need them get a 503: " +
+		provider.Addr + " returned invalid keys; must contain a signing key, got none\n"
+	if problems != want {
+		t.Errorf("got the problems %q, want %q", problems, want)
 	}
 }
 

@@ -139,7 +139,7 @@ routes:
     auth_required: true
 `,
 	})
-	c.waitFor("degraded", "a JWT issuer has no keys on 3 nodes", "returned status 500")
+	c.waitFor("degraded", "a jwks_url has given no keys to 3 nodes", "returned status 500")
 
 	// The provider recovers. Any valid key will do.
 	keys := testkeys.JWKS(t, testkeys.JWK(t, testkeys.Private().P256.Public(), "kid", "a"))
