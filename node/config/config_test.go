@@ -746,7 +746,8 @@ func TestExamplesInTheDocumentationAreValid(t *testing.T) {
 	t.Parallel()
 	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "gateway")
 	realFiles := strings.NewReplacer("gateway.crt", certFile, "clients.crt", certFile, "gateway.key", keyFile)
-	variables := env("JWT_SECRET", "a-secret-with-more-than-32-characters", "LLM_KEY", "a-key")
+	variables := env("JWT_SECRET", "a-secret-with-more-than-32-characters",
+		"OPENAI_KEY", "a-key", "ANTHROPIC_KEY", "a-key", "GEMINI_KEY", "a-key")
 	yamlBlock := regexp.MustCompile("(?ms)^```yaml\n(.*?)^```")
 
 	for _, page := range []string{
