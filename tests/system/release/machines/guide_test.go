@@ -4,9 +4,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"io"
-	"net"
 	"net/http"
-	"net/http/httptest"
 	"net/url"
 	"regexp"
 	"slices"
@@ -21,26 +19,29 @@ import (
 var guide = harness.Path("docs/operate/systemd.md")
 
 const (
-	domain   = "api.example.com"
-	clientIP = "127.0.0.99" // not a trusted proxy
-	quota    = 180          // small enough to be exact. Without Redis, each gateway admits a third of 5 %: 3
+	domain = "api.example.com"
+	quota  = 180 // small enough to be exact. Without Redis, each gateway admits a third of 5 %: 3
 )
 
 // deployment is the running setup of the guide.
 type deployment struct {
-	t        *testing.T
+	*setup
 	machines []*machine
-	monitor  *machine        // runs Prometheus and Alertmanager
+	upstream *upstream
+	monitor  *machine        // runs Prometheus and Alertmanager, after startMonitoring
 	alerts   testutil.Buffer // a line for each message of Alertmanager: the path and the body
 }
 
-// TestThreeMachines follows the guide with the real programs. A user's quota must hold when the machine of the Redis
-// master fails, and when the gateways and Redis on the other two machines crash as well.
+// TestThreeMachines follows the guide. A user's quota must hold when the machine of the Redis master loses power, and
+// when the other two machines lose it as well.
 func TestThreeMachines(t *testing.T) {
-	t.Parallel()
-	requireGuide(t)
+	harness.RequireRelease(t)
+	withNetwork(t, "the guide for three machines", testThreeMachines)
+}
 
-	cluster := deploy(t)
+func testThreeMachines(t *testing.T) {
+	cluster := deploy(t, "quota: 10000, per: day", harness.QuotasAtNoon("quota: 180, per: month"))
+	cluster.startMonitoring()
 	cluster.checkLoadBalancers()
 	cluster.checkMonitoring()
 
@@ -56,13 +57,13 @@ func TestThreeMachines(t *testing.T) {
 	}
 	for _, replica := range replicas {
 		testutil.Eventually(t, "the replica has the quota", func() bool {
-			return strings.Contains(replica.redis(redisPort, "keys", "*daily*"), "ann")
+			return strings.Contains(replica.redis(redisPort, "keys '*daily*'"), "ann")
 		})
 	}
 
 	// The master's machine fails. Until there is a new master, a gateway admits its local share of the quota.
-	earlierAlerts := len(cluster.alerts.String()) // Prometheus has started before the gateways
-	master.kill("haproxy", "gateway", "redis-server", "redis-sentinel")
+	earlierAlerts := len(cluster.alerts.String())
+	master.cutPower()
 	failedAt := time.Now()
 
 	const duringFailover = 3 // that share: 5 % of 180, divided by three gateways
@@ -91,18 +92,19 @@ func TestThreeMachines(t *testing.T) {
 		return firing.MatchString(cluster.alerts.String()[earlierAlerts:])
 	})
 
-	// Everything that knows Ann's usage crashes, so only the files of Redis still have it.
+	// Everything that knows Ann's usage crashes, so only the files of Redis still have it. The ACL logs are lost too.
+	checkNothingDenied(t, replicas...)
 	for _, survivor := range replicas {
-		survivor.kill("gateway", "redis-server")
+		survivor.cutPower()
 	}
 	for _, survivor := range replicas {
-		survivor.start("redis-server", "gateway")
+		survivor.boot()
 	}
 
 	// Without a replica, min-replicas-to-write refuses the script, and a gateway admits its share of a quota that it
 	// does not know.
 	testutil.Eventually(t, "the master has a replica again", func() bool {
-		both := second.redis(redisPort, "info", "replication") + third.redis(redisPort, "info", "replication")
+		both := second.redis(redisPort, "info replication") + third.redis(redisPort, "info replication")
 		return strings.Contains(both, "min_slaves_good_slaves:1")
 	})
 	cluster.waitForRedis(replicas...)
@@ -113,105 +115,100 @@ func TestThreeMachines(t *testing.T) {
 
 	// Her quota is still used up.
 	cluster.checkStatus(third, "ann", http.StatusTooManyRequests)
+	checkNothingDenied(t, replicas...)
+}
 
-	// The ACL rules of the guide have allowed all of this.
-	denied := second.redis(redisPort, "acl", "log") +
-		third.redis(redisPort, "acl", "log") +
-		third.redis(sentinelPort, "acl", "log")
-	if denied != "" {
-		t.Errorf("Redis or the sentinel has denied something:\n%s", denied)
+// checkNothingDenied checks that the ACL rules of the guide have allowed all commands since the machines have booted.
+func checkNothingDenied(t *testing.T, machines ...*machine) {
+	t.Helper()
+	for _, m := range machines {
+		if denied := m.redis(redisPort, "acl log") + m.redis(sentinelPort, "acl log"); denied != "" {
+			t.Errorf("Redis or the sentinel on %s has denied something:\n%s", m.address, denied)
+		}
 	}
 }
 
-// requireGuide skips the test if a program that the guide uses is not installed.
-func requireGuide(t *testing.T) {
-	t.Helper()
-	require(t, "the guide for three machines",
-		"haproxy", "redis-server", "redis-cli", "prometheus", "prometheus-alertmanager", "amtool",
-		"envsubst", "openssl", "curl")
-}
-
-// deploy follows the guide, and returns when the three machines form a cluster. Each user has a quota named daily,
-// which it changes to 180 a month. config has pairs of an old and a new text in config.yaml.
+// deploy follows the guide, and returns when the three machines form a cluster. Each user has a quota named daily.
+// config has pairs of an old and a new text in config.yaml.
 func deploy(t *testing.T, config ...string) *deployment {
 	t.Helper()
 
-	cluster := &deployment{t: t}
-	receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
-		_, _ = io.WriteString(&cluster.alerts, r.URL.Path+" "+strings.TrimSpace(string(body))+"\n")
-	}))
-	t.Cleanup(receiver.Close)
-
-	// Each line has an old and a new text: for a busy machine, a short test and a user without root privileges.
+	// Each line has an old and a new text, for a busy machine.
 	changes := map[string][]string{
 		"config.yaml": {
-			"http://10.0.0.30:9000", harness.StartUpstream(t).URL,
 			"timeout_ms: 50", "timeout_ms: 1000",
-			"quota: 10000, per: day", harness.QuotasAtNoon("quota: 180, per: month"),
 			"rps: 100,", "rps: 1000,",
 			"auth_required: true", "auth_required: true\n    timeout_ms: 60000",
 		},
-		"haproxy.cfg": {
-			"user haproxy", "nbthread 1",
-			"group haproxy", "maxconn 100",
-			"timeout check 5s", "timeout check 60s",
-		},
-		"redis.conf": {"min-replicas-max-lag 3", "min-replicas-max-lag 60"},
-		"rules.yml":  {"for: 30s", "for: 0s"},
-		"alertmanager.yml": {
-			"https://alerts.example.com", receiver.URL,
-			"group_wait: 10s", "group_wait: 0s\n  group_interval: 1s",
-		},
+		"haproxy.cfg": {"timeout check 5s", "timeout check 60s"},
+		"redis.conf":  {"min-replicas-max-lag 3", "min-replicas-max-lag 60"},
 	}
 	changes["config.yaml"] = append(changes["config.yaml"], config...)
-	setup := newSetup(t, changes)
 
-	// Prometheus also gets the variant with TLS, as a second job.
-	withTLS := regexp.MustCompile("(?s)```yaml\nscrape_configs:\n(.*?)```").FindStringSubmatch(read(t, guide))[1]
-	withTLS = replace(t, withTLS,
-		"job_name: gateway", "job_name: tls",
-		domain+"}", domain+", ca_file: "+setup.certificate+"}")
-	changes["prometheus.yml"] = []string{
-		"interval: 5s", "interval: 1s",
-		"scrape_configs:\n", "scrape_configs:\n" + withTLS,
+	cluster := &deployment{
+		setup:    newSetup(t, changes),
+		machines: bootServers(t),
+		upstream: &upstream{served: map[string]int{}},
 	}
+	serve(t, "9000", cluster.upstream)
 
-	cluster.monitor = setup.newMachine(1)
-	cluster.monitor.mustFollow("Create the secrets", "Prometheus and alerts")
-	setup.secrets = read(t, cluster.monitor.path("secrets.env"))
-	cluster.monitor.start("prometheus-alertmanager", "prometheus")
+	first := cluster.machines[0]
+	cluster.copyTo(first)
+	first.follow("Create the secrets")
+	cluster.secrets = read(t, first.path("/root/secrets.env"))
 
-	cluster.machines = setup.installMachines()
-	for _, service := range []string{"redis-sentinel", "gateway", "haproxy"} {
-		for _, m := range cluster.machines {
-			m.start(service)
-		}
-	}
-
+	cluster.installRedis(cluster.machines)
 	for _, m := range cluster.machines {
+		m.follow("Start the gateways")
+	}
+	cluster.waitUntilComplete()
+	return cluster
+}
+
+// waitUntilComplete waits until the guide's check of the cluster succeeds on all machines.
+func (d *deployment) waitUntilComplete() {
+	d.t.Helper()
+	check := commands(d.t, "Check the cluster")
+
+	for _, m := range d.machines {
 		condition := m.address + " sees three gateways with Redis, two replicas and three sentinels"
-		testutil.Eventually(t, condition, func() bool {
-			out := m.follow("Check the cluster")
+		testutil.Eventually(d.t, condition, func() bool {
+			out, _ := m.try(check)
 			return strings.Count(out, `"mode": "redis"`) == 3 &&
 				strings.Contains(out, "status=ok") &&
 				strings.Contains(out, "slaves=2,sentinels=3")
 		})
 	}
-	return cluster
 }
 
-// installMachines follows the guide on the three machines, and starts only Redis.
-func (s *setup) installMachines() (machines []*machine) {
-	s.t.Helper()
-	for i, redis := range []string{"Start the master", "Start the replicas", "Start the replicas"} {
-		m := s.newMachine(i + 1)
-		m.mustFollow("Prepare each machine", redis, "Start the gateways")
-		m.start("redis-server")
-		machines = append(machines, m)
+// startMonitoring follows the guide on the fourth machine, with shorter intervals. The test receives the alerts.
+func (d *deployment) startMonitoring() {
+	d.t.Helper()
+	receiver := serve(d.t, "80", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		_, _ = io.WriteString(&d.alerts, r.URL.Path+" "+strings.TrimSpace(string(body))+"\n")
+	}))
+	d.changes["alertmanager.yml"] = []string{
+		"https://alerts.example.com", receiver,
+		"group_wait: 10s", "group_wait: 0s\n  group_interval: 1s",
 	}
-	waitForMaster(s.t, machines...) // a sentinel looks for replicas when it starts, and then only every 10 seconds
-	return machines
+	d.changes["rules.yml"] = []string{"for: 30s", "for: 0s"}
+
+	// Prometheus also gets the variant with TLS, as a second job.
+	withTLS := regexp.MustCompile("(?s)```yaml\nscrape_configs:\n(.*?)```").FindStringSubmatch(read(d.t, guide))[1]
+	withTLS = replace(d.t, withTLS,
+		"job_name: gateway", "job_name: tls",
+		domain+"}", domain+", ca_file: /etc/prometheus/site.pem}")
+	d.changes["prometheus.yml"] = []string{
+		"interval: 5s", "interval: 1s",
+		"scrape_configs:\n", "scrape_configs:\n" + withTLS,
+	}
+
+	d.monitor = bootMachine(d.t, "10.0.0.20", "haproxy", "redis-server", "redis-sentinel")
+	d.copyTo(d.monitor)
+	d.monitor.run("install -m 644 site.pem /etc/prometheus")
+	d.monitor.follow("Prometheus and alerts")
+	harness.WaitForServer(d.t, d.monitor.addr("9090"))
 }
 
 // waitForMaster waits until the Redis of one machine is the master of all others.
@@ -220,7 +217,7 @@ func waitForMaster(t *testing.T, machines ...*machine) (master *machine, replica
 	i := -1
 	testutil.Eventually(t, "one Redis is the master of the others", func() bool {
 		i = slices.IndexFunc(machines, func(m *machine) bool {
-			return strings.Count(m.redis(redisPort, "info", "replication"), "state=online") == len(machines)-1
+			return strings.Count(m.redis(redisPort, "info replication"), "state=online") == len(machines)-1
 		})
 		return i >= 0
 	})
@@ -274,14 +271,14 @@ func (d *deployment) checkMonitoring() {
 		return strings.Contains(harness.Request(d.t, "GET", queryURL, "").Body, `,"6"]`) // 3 start times in 2 jobs
 	})
 
-	purge := harness.Request(d.t, "POST", "http://"+monitor.addr(adminPort)+"/cache/purge", `{"all": true}`,
-		"Authorization", "Bearer "+monitor.secret("PROMETHEUS_TOKEN"))
+	purge := harness.Request(d.t, "POST", "http://"+d.machines[0].addr(adminPort)+"/cache/purge", `{"all": true}`,
+		"Authorization", "Bearer "+d.secret("PROMETHEUS_TOKEN"))
 	if purge.Status != http.StatusForbidden {
 		d.t.Errorf("a change with the token of Prometheus has status %d, want 403", purge.Status)
 	}
 
 	testutil.Eventually(d.t, "the pager receives the test alert", func() bool {
-		monitor.follow("Send a test alert")
+		_, _ = monitor.try(commands(d.t, "Send a test alert")) // it fails until Alertmanager listens
 		return d.alerts.Line("/pager", "GatewayTest") != ""
 	})
 }
@@ -295,7 +292,7 @@ func (d *deployment) waitForRedis(machines ...*machine) {
 		testutil.Eventually(d.t, "the gateway on "+machine.address+" uses the current master", func() bool {
 			// A gateway notices a failed master only when it has requests. Each user has a quota, so this one is new.
 			newUser := time.Now().Format("150405.000000")
-			harness.Request(d.t, "GET", gateway+"/api/a", "", "Authorization", machine.bearer(newUser))
+			harness.Request(d.t, "GET", gateway+"/api/a", "", "Authorization", "Bearer "+d.token(newUser))
 
 			var ready harness.Ready
 			harness.Request(d.t, "GET", gateway+"/ready", "").JSON(d.t, &ready)
@@ -304,10 +301,17 @@ func (d *deployment) waitForRedis(machines ...*machine) {
 	}
 }
 
-// bearer returns the Authorization header of a user, with a JWT that the gateways accept.
-func (s *setup) bearer(user string) string {
+// token returns a JWT of a user that the gateways accept.
+func (s *setup) token(user string) string {
 	claims := map[string]any{"iss": "api-gateway", "sub": user, "exp": time.Now().Add(time.Hour).Unix()}
-	return "Bearer " + harness.SignToken(s.t, "HS256", s.secret("JWT_SECRET"), claims)
+	return harness.SignToken(s.t, "HS256", s.secret("JWT_SECRET"), claims)
+}
+
+// clientTLS returns the configuration of a client that trusts site.pem.
+func (s *setup) clientTLS() *tls.Config {
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM([]byte(s.site))
+	return &tls.Config{RootCAs: roots, ServerName: domain}
 }
 
 // checkStatus sends a request of a user to the HAProxy of a machine, and ends the test if it gets another status.
@@ -322,21 +326,14 @@ func (d *deployment) checkStatus(m *machine, user string, want int) {
 // which must not reach the upstream.
 func (d *deployment) get(m *machine, user string) harness.Response {
 	d.t.Helper()
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM([]byte(m.site))
-	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(clientIP)}}
-	transport := &http.Transport{
-		DisableKeepAlives: true,
-		DialContext:       dialer.DialContext,
-		TLSClientConfig:   &tls.Config{RootCAs: roots, ServerName: domain},
-	}
+	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: d.clientTLS()}
 
 	req, err := http.NewRequestWithContext(d.t.Context(), "GET", "https://"+m.addr("443")+"/api/a", nil)
 	if err != nil {
 		d.t.Fatal(err)
 	}
 	req.Header = http.Header{
-		"Authorization":    {m.bearer(user)},
+		"Authorization":    {"Bearer " + d.token(user)},
 		"X-Forwarded-Host": {"forged"},
 		"X-Original-Url":   {"/forged"},
 	}

@@ -10,8 +10,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-func TestMain(m *testing.M) { harness.Main(m) }
-
 // require skips a test that this machine cannot run.
 func require(t *testing.T, part string, programs ...string) {
 	t.Helper()
@@ -52,4 +50,10 @@ func replace(t *testing.T, text string, pairs ...string) string {
 		}
 	}
 	return strings.NewReplacer(pairs...).Replace(text)
+}
+
+// lastLine returns the last line of a command's output, without the line break.
+func lastLine(text string) string {
+	lines := strings.Split(strings.TrimSpace(text), "\n")
+	return lines[len(lines)-1]
 }

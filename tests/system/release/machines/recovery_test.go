@@ -4,7 +4,6 @@ import (
 	"net/http"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -23,9 +22,11 @@ type recovery struct {
 // Each leaked secret is replaced with the commands of the page, in the order of the page. Then the old one is refused,
 // and the new one works.
 func TestRecoveryFromLeakedSecrets(t *testing.T) {
-	t.Parallel()
-	requireGuide(t)
+	harness.RequireRelease(t)
+	withNetwork(t, "the guide for leaked secrets", testRecovery)
+}
 
+func testRecovery(t *testing.T) {
 	page := harness.Path("docs/operate/leaked-secrets.md")
 	blocks := harness.CommandBlocks(t, page, "")
 	forCompose := harness.CommandBlocks(t, page, "With Docker Compose") // the last section, which package compose runs
@@ -67,7 +68,7 @@ func (r *recovery) replaceAdminTokens() {
 	r.secretCommand = r.nextBlock()
 
 	for _, name := range []string{"PROMETHEUS_TOKEN", "ADMIN_TOKEN"} {
-		leaked := r.machines[0].secret(name)
+		leaked := r.secret(name)
 
 		r.createSecret()
 		r.runOnAll(r.nextBlock())
@@ -78,16 +79,13 @@ func (r *recovery) replaceAdminTokens() {
 
 	// The commands that follow need the new admin token.
 	for _, m := range r.machines {
-		write(r.t, m.path("secrets.env"), m.secrets+"export ADMIN_TOKEN="+r.newSecret+"\n")
+		write(r.t, m.path("/root/secrets.env"), r.secrets+"export ADMIN_TOKEN="+r.newSecret+"\n")
 	}
 }
 
 // reviewChanges checks that the page's commands show the deletion of the leaked API key, and list its successor.
 func (r *recovery) reviewChanges() {
-	first := r.machines[0]
-	write(r.t, first.path("journal"), first.gatewayLog.String())
-
-	review := r.runOn(first, strings.Replace(r.nextBlock(), "journalctl -u gateway", "cat journal", 1))
+	review := r.runOn(r.machines[0], r.nextBlock())
 
 	if !regexp.MustCompile(`(?s)"action":"delete_key".*\nshop +admin`).MatchString(review) {
 		r.t.Errorf("the changes or the keys are missing in:\n%s", review)
@@ -97,23 +95,23 @@ func (r *recovery) reviewChanges() {
 // replaceGossipKey follows the section "Gossip key". After that, a node with the leaked key cannot join.
 func (r *recovery) replaceGossipKey() {
 	first := r.machines[0]
-	leaked := first.secret("CLUSTER_SECRET_KEY")
+	leaked := r.secret("CLUSTER_SECRET_KEY")
 
 	r.createSecret()
 	r.runOnAll(r.nextBlock()) // accept both keys
 	r.runOnAll(r.nextBlock()) // switch to the new key
 	r.runOnAll(r.nextBlock()) // reject the old key
 
-	attacker := harness.Start(r.t, first.adapt(`
+	attacker := harness.Start(r.t, `
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
 admin: {port: 0}
 cluster:
-  bind: '127.0.0.1:0'
+  bind: '`+clientIP+`:0'
   join: ['10.0.0.11:7946']
   secret_key: '`+leaked+`'
-`))
+`)
 	testutil.Eventually(r.t, "the leaked gossip key is rejected", func() bool {
-		return first.gatewayLog.Line("rejected gossip") != ""
+		return strings.Contains(first.gatewayLog(), "rejected gossip")
 	})
 	if got := len(attacker.Cluster().Members); got != 1 {
 		r.t.Errorf("a node with the leaked key sees %d members, want only itself", got)
@@ -123,7 +121,7 @@ cluster:
 
 // replaceRedisPassword follows the section "Redis password". The API key must work while the gateways are locked out.
 func (r *recovery) replaceRedisPassword(apiKey string) {
-	leaked := r.machines[0].secret("REDIS_PASSWORD")
+	leaked := r.secret("REDIS_PASSWORD")
 
 	r.createSecret()
 	r.runOnAll(r.nextBlock()) // Redis and the sentinels get the new password
@@ -134,22 +132,16 @@ func (r *recovery) replaceRedisPassword(apiKey string) {
 
 	// Redis and the sentinel keep the new password over a restart.
 	restarted := r.machines[1]
-	restarted.kill("redis-server", "redis-sentinel")
-	restarted.start("redis-server", "redis-sentinel")
+	restarted.run("systemctl kill --signal=KILL redis-server redis-sentinel")
+	restarted.run("systemctl restart redis-server redis-sentinel")
 
 	for _, port := range []string{redisPort, sentinelPort} {
 		for password, want := range map[string]string{leaked: "WRONGPASS", r.newSecret: "OK"} {
 			testutil.Eventually(r.t, "port "+port+" responds with "+want, func() bool {
-				return strings.Contains(restarted.redis(port, "auth", "gateway", password), want)
+				return strings.Contains(restarted.redis(port, "auth gateway "+password), want)
 			})
 		}
 	}
-}
-
-// lastLine returns the last line of a command's output, without the line break.
-func lastLine(text string) string {
-	lines := strings.Split(strings.TrimSpace(text), "\n")
-	return lines[len(lines)-1]
 }
 
 // nextBlock takes the next block of commands from the page.
@@ -172,34 +164,10 @@ func (r *recovery) runOnAll(block string) {
 	}
 }
 
-// runOn runs commands and returns what they print. It does what systemctl would do.
-func (r *recovery) runOn(m *machine, block string) (out string) {
+// runOn runs commands with $NEW, and returns what they print.
+func (r *recovery) runOn(m *machine, block string) string {
 	r.t.Helper()
-
-	run := func(script string) {
-		out = m.run("NEW=" + r.newSecret + "\n" + script)
-		if strings.HasPrefix(out, failed) {
-			r.t.Fatalf("%s on %s: %s", script, m.address, out)
-		}
-	}
-	countLoads := func() int { return strings.Count(m.gatewayLog.String(), "config loaded") }
-	earlierLoads := countLoads()
-
-	before, after, restarts := strings.Cut(block, "systemctl restart gateway\n")
-	run(before)
-
-	gateway := m.running["gateway"]
-	switch {
-	case restarts:
-		_ = gateway.Process.Signal(syscall.SIGTERM)
-		_ = gateway.Wait() // the next commands fail if something is wrong
-		m.start("gateway")
-		run(after)
-	case strings.Contains(block, "systemctl reload gateway"):
-		_ = gateway.Process.Signal(syscall.SIGHUP)
-		testutil.Eventually(r.t, m.address+" reloads", func() bool { return countLoads() > earlierLoads })
-	}
-	return out
+	return m.run("NEW=" + r.newSecret + "\n" + block)
 }
 
 // waitForKeyStatus waits until the data ports of all gateways respond to an API key with this status.
