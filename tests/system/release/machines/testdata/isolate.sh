@@ -18,4 +18,5 @@ export CGROUP
 
 # Linux removes the namespaces by itself, but not the cgroups.
 trap 'find "$CGROUP" -type d -delete' EXIT
+trap exit TERM HUP # with a trap, bash first waits for the command, so the cgroups are empty
 unshare --net --pid --kill-child --mount-proc "$@"
