@@ -6,7 +6,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -79,13 +78,6 @@ func (req *request) watchCaller() {
 func (req *request) watchCallerUntilSent() {
 	watched := &req.pipeline.callers
 	c := req.caller
-
-	// A name from a middleware can refer to Fiber's buffers, which the next request reuses.
-	c.mu.Lock()
-	for i, name := range c.users {
-		c.users[i] = strings.Clone(name)
-	}
-	c.mu.Unlock()
 
 	req.outcome.isCallerKept = true
 	req.response.afterSend(func() { watched.release(c) })

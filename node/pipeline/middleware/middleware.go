@@ -201,5 +201,6 @@ func requestOf(c fiber.Ctx) *Request {
 
 // SetUser names the user who sends the request. The claims are treated like a token's claims.
 func SetUser(c fiber.Ctx, name string, claims map[string]string) {
+	name = strings.Clone(name) // Fiber reuses the memory of c.Path, while a stream is still checked for blocks
 	c.RequestCtx().SetUserValue(identityKey{}, &Identity{User: name, Claims: claims})
 }

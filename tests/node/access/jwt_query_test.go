@@ -197,8 +197,9 @@ routes:
 
 	for _, test := range []struct{ path, to, want string }{
 		{"/away", "", "https://other.example/b"},
-		{"/app", "https://other.example/login?next=/app?", "https://other.example/login?next=/app?jwt="},
-		{"/app", "//other.example/?", "//other.example/?jwt="},
+		{"/app", "https://other.example/login?next=/app?", "https://other.example/login"},
+		{"/app", "//other.example/?", "//other.example/"},
+		{"/app", `/\other.example/?`, `/\other.example/`},
 		{"/app", "/b?", "/b?jwt=" + token},
 		{"/app", node.URL("/b?"), node.URL("/b?jwt=" + token)},
 	} {
@@ -208,4 +209,30 @@ routes:
 			t.Errorf("%s to %q: got a redirect to %q, want %q", test.path, test.to, got, test.want)
 		}
 	}
+}
+
+// Any text with a dot may be a JWT. If it were cut out of a Location, a link could lead a redirect to any host.
+func TestJWTInTheQueryCannotEditARedirect(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `
+jwt_query: jwt
+routes: [{path: /away, redirect: {to: "https://app.example.com/"}}]`)
+
+	got := node.Get("/away?jwt=app.exam&code=1").Header.Get("Location")
+
+	if want := "https://app.example.com/?code=1"; got != want {
+		t.Errorf("got a redirect to %q, want %q", got, want)
+	}
+}
+
+// The JWT is taken out together with what a semicolon joins to it. A limit must count by the value that is left.
+func TestJWTInTheQueryHidesNothingFromALimit(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `
+jwt_query: jwt
+api_key_auth: {query: key}
+routes: [{path: /a, upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, burst: 1, key_by: "query:key"}}]`)
+
+	node.Get("/a?key=1").CheckStatus(t, "the first request", http.StatusOK)
+	node.Get("/a?key=2;jwt=a.b&key=1").CheckStatus(t, "the second request", http.StatusTooManyRequests)
 }
