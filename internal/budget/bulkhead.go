@@ -110,8 +110,7 @@ func (b *Budget) Transfer(from, to Share, n int) error {
 // checkBulkhead returns an error unless a share may come to hold so many units while so many are used in all. b.mu must
 // be held.
 func (b *Budget) checkBulkhead(share Share, held, used int) error {
-	isAlone := share.Upstream == b.limit.OnlyUpstream && share.Kind != Streams
-	if b.limit.Total == 0 || share.Upstream == NoUpstream || isAlone {
+	if b.limit.Total == 0 || share.Upstream == NoUpstream || b.isExempt(share) {
 		return nil
 	}
 
@@ -121,6 +120,11 @@ func (b *Budget) checkBulkhead(share Share, held, used int) error {
 		return nil
 	}
 	return &BulkheadError{Culprit: b.culprit(share)}
+}
+
+// isExempt reports whether a share has no bulkhead, see [Limit.OnlyUpstream]. b.mu must be held.
+func (b *Budget) isExempt(share Share) bool {
+	return share.Upstream == b.limit.OnlyUpstream && share.Kind != Streams
 }
 
 // culprit returns the [BulkheadError.Culprit] for a refused share. b.mu must be held.
@@ -140,7 +144,7 @@ func (b *Budget) culprit(refused Share) Share {
 		return Share{}
 	case own.units > 0 && time.Since(own.since) >= minCulpritAge:
 		return refused
-	case largest.Upstream == b.limit.OnlyUpstream:
+	case b.isExempt(largest):
 		return Share{} // it has no share to use up
 	}
 	return largest

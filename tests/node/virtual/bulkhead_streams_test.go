@@ -179,6 +179,7 @@ routes: [{path: "/shop/*", upstream: "http://192.0.2.1"}]`)
 			b.Errorf("%d streams were admitted, want %d", got, upstreamShare)
 		}
 
+		clients.expectLog(`"status":503`, "the streams of upstream 192.0.2.1:80 have used up their share")
 		clients.expectStatus("/shop/item", http.StatusOK)
 	})
 }
