@@ -36,7 +36,7 @@ type deployment struct {
 // when the other two machines lose it as well.
 func TestThreeMachines(t *testing.T) {
 	harness.RequireRelease(t)
-	withNetwork(t, "the guide for three machines", testThreeMachines)
+	runIsolated(t, "the guide for three machines", testThreeMachines)
 }
 
 func testThreeMachines(t *testing.T) {

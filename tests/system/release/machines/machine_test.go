@@ -18,12 +18,12 @@ const (
 	upstreamIP = "10.0.0.30" // its servers listen here
 )
 
-// imageVariable has the directory of the machines' image. It is set only in the process that [withNetwork] starts.
+// imageVariable has the directory of the machines' image. It is set only in the process that [runIsolated] starts.
 const imageVariable = "ISOLATED_MACHINE_IMAGE"
 
-// withNetwork runs body in a new process, which can boot machines and is isolated from this one: see
+// runIsolated runs body in a new process, which can boot machines and is isolated from this one: see
 // testdata/isolate.sh. It must be the last step of a top-level test. part is as for [harness.NotRun].
-func withNetwork(t *testing.T, part string, body func(t *testing.T)) {
+func runIsolated(t *testing.T, part string, body func(t *testing.T)) {
 	t.Helper()
 	if os.Getenv(imageVariable) != "" {
 		runScript(t, `

@@ -10,7 +10,7 @@ import (
 
 // A master that is cut off must stop writing, or it and its successor would each admit the whole of every limit.
 func TestCutOffMasterStopsWriting(t *testing.T) {
-	withNetwork(t, "a partition of the three machines", testCutOffMaster)
+	runIsolated(t, "a partition of the three machines", testCutOffMaster)
 }
 
 func testCutOffMaster(t *testing.T) {

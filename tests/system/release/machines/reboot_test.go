@@ -17,7 +17,7 @@ import (
 // If systemd stopped Redis together with the node on the same machine, the node could not report its last usage.
 func TestRebootOfTheMasterLosesNoUsage(t *testing.T) {
 	harness.RequireRelease(t)
-	withNetwork(t, "a reboot of one of the three machines", testRebootOfTheMaster)
+	runIsolated(t, "a reboot of one of the three machines", testRebootOfTheMaster)
 }
 
 func testRebootOfTheMaster(t *testing.T) {
@@ -37,7 +37,11 @@ func testRebootOfTheMaster(t *testing.T) {
 		}
 		traffic.Go(func() {
 			results := load.Run(ctx)
-			t.Logf("%s gets a 200 for %d of %d requests", customer, results.Count(http.StatusOK), len(results))
+
+			// Bills are trivially exact if nothing is served.
+			if served := results.Count(http.StatusOK); served < len(results)/2 {
+				t.Errorf("%s got a 200 for %d of %d requests, want most", customer, served, len(results))
+			}
 		})
 	}
 	t.Cleanup(traffic.Wait)

@@ -23,7 +23,7 @@ type recovery struct {
 // and the new one works.
 func TestRecoveryFromLeakedSecrets(t *testing.T) {
 	harness.RequireRelease(t)
-	withNetwork(t, "the guide for leaked secrets", testRecovery)
+	runIsolated(t, "the guide for leaked secrets", testRecovery)
 }
 
 func testRecovery(t *testing.T) {

@@ -52,7 +52,7 @@ func TestUnitWaitsLongerThanTheDrain(t *testing.T) {
 // The gateway can do all its work under the restrictions of the unit.
 func TestUnitRuns(t *testing.T) {
 	harness.RequireRelease(t)
-	withNetwork(t, "the systemd unit", testUnitRuns)
+	runIsolated(t, "the systemd unit", testUnitRuns)
 }
 
 func testUnitRuns(t *testing.T) {

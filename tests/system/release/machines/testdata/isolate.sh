@@ -11,7 +11,8 @@ shift
 mount -t tmpfs -o mode=755 tmpfs /run
 export TMPDIR=/run
 
-# systemd gets cgroup v2, also if this machine uses v1.
+# systemd gets cgroup v2, also if this machine uses v1. Linux refuses to mount it directly over another cgroup v2.
+mount -t tmpfs tmpfs /sys/fs/cgroup
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
 CGROUP=$(mktemp -d /sys/fs/cgroup/gateway-test-XXXXXX)
 export CGROUP
