@@ -50,8 +50,8 @@ func (c *Client) Advice(err error) string {
 		return "give the user in Redis the ACL permissions that docs/operate/redis.md lists, " +
 			"for the keys of redis.key_prefix"
 	case c.mode != ModeCluster && has("crossslot"):
-		return `write redis.key_prefix: "{gateway}" if the server hides its shards, ` +
-			"or set redis.mode to cluster for a Redis Cluster"
+		return `if the server hides its shards, write redis.key_prefix: "{gateway}" and restart one node at a time; ` +
+			"for a Redis Cluster, set redis.mode to cluster"
 	case c.mode != ModeCluster && has("moved ", "clusterdown", "not allowed in cluster mode"):
 		return "the server is part of a Redis Cluster: set redis.mode to cluster"
 	case has("cluster support disabled"):
@@ -60,7 +60,7 @@ func (c *Client) Advice(err error) string {
 		return "the server is a replica: use the address of the master, or set redis.mode to sentinel"
 	case c.mode == ModeCluster && has("unknown command 'cluster'", "command is not allowed"):
 		return "the server is not part of a Redis Cluster: " +
-			"set redis.mode to sentinel for a sentinel, or to standalone for a proxy"
+			"set redis.mode to sentinel for a sentinel, or to standalone for a proxy or a managed Redis"
 	case lacksCommand:
 		return "if the server is a sentinel, set redis.mode to sentinel; " +
 			"otherwise it or its proxy lacks a command that docs/operate/redis.md lists: " +

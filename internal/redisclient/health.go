@@ -353,8 +353,8 @@ func (h *Health) countResult(err error) (hasOpened bool) {
 		f.lastLate = now
 		f.inRow++
 	}
-	_, isPermanent := errors.AsType[shardsError](err)
-	if f.inRow < FailuresToOpen && !isPermanent {
+	_, hasFoundShards := errors.AsType[shardsError](err)
+	if f.inRow < FailuresToOpen && !hasFoundShards {
 		return false
 	}
 

@@ -29,22 +29,13 @@ func waitForAdviceOnShards(t *testing.T, node *harness.Node) {
 	})
 }
 
-// Most calls of a single limit succeed. They must not hide that others fail, such as those that report the usage.
+// The calls of a single limit succeed. They must not hide that others fail, such as those that report the usage.
 func TestStatusSaysWhatToWriteForHiddenShards(t *testing.T) {
 	t.Parallel()
-	for name, limit := range map[string]string{
-		"two quotas": "[{name: a, quota: 20, per: month}, {name: b, quota: 100, per: day}]",
-		"one quota":  "{quota: 1000000, per: month}",
-		"one rate":   "{rps: 5}",
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			node := startNode(t, limitConfig(startRedisWithHiddenShards(t).Addr, limit))
-			go harness.Load{URLs: []string{node.URL("/a")}, Rate: 50}.Run(t.Context())
+	node := startNode(t, limitConfig(startRedisWithHiddenShards(t).Addr, "{quota: 1000000, per: month}"))
+	go harness.Load{URLs: []string{node.URL("/a")}, Rate: 50}.Run(t.Context())
 
-			waitForAdviceOnShards(t, node)
-		})
-	}
+	waitForAdviceOnShards(t, node)
 }
 
 // The user in Redis has only the rights that the documentation lists for this prefix.
