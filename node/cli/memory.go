@@ -36,19 +36,20 @@ func setMemoryLimit(options *node.Options) {
 
 // deriveMemoryLimit takes the memory limit in options from the cgroup's limit, or else from the machine's memory.
 func deriveMemoryLimit(options *node.Options, cgroup, machine memlimit.Provider) {
-	limit, err := memlimit.ApplyRatio(cgroup, cgroupRatio)()
-	if err == nil {
-		options.MemoryLimit = int(limit)
-		options.MemoryLimitSource = "cgroup"
-		return
-	}
+	ofCgroup, err := cgroup()
 	if !errors.Is(err, memlimit.ErrNoLimit) && !errors.Is(err, memlimit.ErrCgroupsNotSupported) {
 		options.MemoryLimitErr = err
 	}
 
-	// This fails only on a system that does not say how much memory it has. The node then has no limit.
-	if limit, err := memlimit.ApplyRatio(machine, machineRatio)(); err == nil {
-		options.MemoryLimit = int(limit)
+	// This fails only on a system that does not say how much memory it has.
+	ofMachine, machineErr := machine()
+
+	switch {
+	case err == nil && (ofCgroup <= ofMachine || machineErr != nil): // a higher limit limits nothing
+		options.MemoryLimit = int(float64(ofCgroup) * cgroupRatio)
+		options.MemoryLimitSource = "cgroup"
+	case machineErr == nil:
+		options.MemoryLimit = int(float64(ofMachine) * machineRatio)
 		options.MemoryLimitSource = "machine"
 	}
 }

@@ -24,6 +24,7 @@ func TestMemoryLimitComesFromTheCgroupOrTheMachine(t *testing.T) {
 		wantErr    error
 	}{
 		{name: "a container", cgroup: memlimit.Limit(1000 * MiB), wantLimit: 900 * MiB, wantSource: "cgroup"},
+		{name: "too high a limit", cgroup: memlimit.Limit(2000 * MiB), wantLimit: 512 * MiB, wantSource: "machine"},
 		{name: "no limit", cgroup: failWith(memlimit.ErrNoLimit), wantLimit: 512 * MiB, wantSource: "machine"},
 		{name: "macOS", cgroup: failWith(memlimit.ErrCgroupsNotSupported), wantLimit: 512 * MiB, wantSource: "machine"},
 		{
