@@ -49,9 +49,8 @@ func (c *Client) Advice(err error) string {
 	case has("noperm", "the user executing the script", "acl failure in script"):
 		return "give the user in Redis the ACL permissions that docs/operate/redis.md lists, " +
 			"for the keys of redis.key_prefix"
-	case c.mode != ModeCluster && has("crossslot"):
-		return `if the server hides its shards, write redis.key_prefix: "{gateway}" and restart one node at a time; ` +
-			"for a Redis Cluster, set redis.mode to cluster"
+	case has("crossslot"):
+		return `put all keys on one shard with redis.key_prefix: "{gateway}", as docs/operate/redis.md describes`
 	case c.mode != ModeCluster && has("moved ", "clusterdown", "not allowed in cluster mode"):
 		return "the server is part of a Redis Cluster: set redis.mode to cluster"
 	case has("cluster support disabled"):

@@ -77,8 +77,8 @@ type Client struct {
 	// connectAgain returns another client for the same Redis, with connections of its own.
 	connectAgain func() redis.UniversalClient
 
-	// fitsMode means that a probe has found redis.mode to fit the server, and no script has shown otherwise since.
-	fitsMode atomic.Bool
+	// hidesShards means that the server has refused a script for keys in several hash slots, see [Client.HasShards].
+	hidesShards atomic.Bool
 
 	// unreadable maps each key whose last read has failed to its [scanPage], see [Client.readOrRepair].
 	unreadable sync.Map

@@ -90,8 +90,7 @@ type HealthOptions struct {
 //
 //  1. It opens after [FailuresToOpen] failed calls in a row. A short stall of Redis or of this machine delays all calls
 //     in progress, so at most one timeout per redis.timeout_ms counts as a failure. An error about one key does
-//     not count, so only that key's callers are decided locally. It opens at once if a probe finds shards that
-//     redis.mode does not expect, because the calls that succeed would otherwise keep it closed.
+//     not count, so only that key's callers are decided locally.
 //  2. Only probes close it. Requests are never used as probes.
 //  3. Probes back off exponentially with jitter, so that many nodes do not reconnect at the same moment. When another
 //     node has reconnected, the next probe is sent at once. If that cannot connect, it is repeated for two seconds.
@@ -353,8 +352,7 @@ func (h *Health) countResult(err error) (hasOpened bool) {
 		f.lastLate = now
 		f.inRow++
 	}
-	_, hasFoundShards := errors.AsType[shardsError](err)
-	if f.inRow < FailuresToOpen && !hasFoundShards {
+	if f.inRow < FailuresToOpen {
 		return false
 	}
 

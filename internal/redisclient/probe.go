@@ -41,6 +41,8 @@ type prober struct {
 	nonces     *nonceReader
 	nonceLog   zerolog.Logger // writes at most one line a minute
 
+	hasAllKeys atomic.Bool // checkRedirects has found that the server serves all keys
+
 	mu     sync.Mutex
 	counts map[string]int64 // the last value of each counter, by key
 }
@@ -92,7 +94,7 @@ func (p *prober) keys(ctx context.Context) (keys []string, err error) {
 
 	cluster, isCluster := p.client.UniversalClient.(*redis.ClusterClient)
 	if !isCluster {
-		return []string{name}, p.checkMode(ctx, name)
+		return []string{name}, p.checkRedirects(ctx, name)
 	}
 
 	var masters atomic.Int64
@@ -122,37 +124,28 @@ func (p *prober) keys(ctx context.Context) (keys []string, err error) {
 	return keys, nil
 }
 
-// shardsError is the reply by which a server has shown that it has shards, although the client is not in cluster mode.
-// Unlike other failures, it lasts until an operator changes the configuration.
-type shardsError struct{ error }
-
-// Unwrap returns the reply.
-func (e shardsError) Unwrap() error { return e.error }
-
-// checkMode returns a [shardsError] if the server is one of several masters in a Redis Cluster, or a proxy that hides
-// its shards. Without this check, probes and some calls would succeed, and hide that other calls always fail.
-func (p *prober) checkMode(ctx context.Context, name string) error {
-	if p.client.fitsMode.Load() {
+// checkRedirects detects a wrong redis.mode: it fails if the server is one of several masters in a Redis Cluster,
+// although the client is not in cluster mode. It reads several keys and looks for a MOVED reply. Without this check,
+// probes would succeed if their key happened to be on this master, and would close the breaker although most calls
+// fail.
+func (p *prober) checkRedirects(ctx context.Context, name string) error {
+	if p.hasAllKeys.Load() {
 		return nil
 	}
 
 	err := findRedirect(ctx, p.client.Pipeline(), name)
-	if err == nil {
-		err = p.runAcrossSlots(ctx, name)
+	if redis.HasErrorPrefix(err, "MOVED") {
+		return err
 	}
-	if redis.HasErrorPrefix(err, "MOVED") || isCrossSlot(err) {
-		return shardsError{err}
+
+	// A proxy that hides its shards sends no redirects. Find out now, before the call of a request is refused.
+	if err == nil {
+		p.client.learnOfShards(p.client.Eval(ctx, "return 0", []string{name + ":{a}", name + ":{b}"}).Err())
 	}
 
 	// The probe reports any other error.
-	p.client.fitsMode.Store(err == nil)
+	p.hasAllKeys.Store(err == nil)
 	return nil
-}
-
-// runAcrossSlots runs an empty script for keys with different hash tags, as the limits do for different buckets. The
-// keys are in one hash slot only if the key prefix has a hash tag of its own.
-func (p *prober) runAcrossSlots(ctx context.Context, name string) error {
-	return p.client.Eval(ctx, "return 0", []string{name + ":{a}", name + ":{b}"}).Err()
 }
 
 // findRedirect reads several keys that begin with name and do not exist. It returns the MOVED error if one of them

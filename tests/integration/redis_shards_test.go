@@ -3,7 +3,6 @@ package integration
 import (
 	"errors"
 	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
@@ -19,76 +18,81 @@ func startRedisWithHiddenShards(t *testing.T) *harness.Redis {
 	return harness.StartRedisCluster(t, 1)[0]
 }
 
-// waitForAdviceOnShards waits until the node has given up on Redis, and its status says what to write.
-func waitForAdviceOnShards(t *testing.T, node *harness.Node) {
-	t.Helper()
-	harness.WaitForLocalLimits(t, node)
-	testutil.Eventually(t, "the status has the advice", func() bool {
-		status, _ := harness.Command(adminEnv(node), "status").CombinedOutput() // it exits with 1 if degraded
-		return strings.Contains(string(status), `redis.key_prefix: "{gateway}"`)
-	})
-}
-
-// The calls of a single limit succeed. They must not hide that others fail, such as those that report the usage.
-func TestStatusSaysWhatToWriteForHiddenShards(t *testing.T) {
+// The user in Redis has only the rights that the documentation lists.
+func TestLimitsAreExactWithHiddenShards(t *testing.T) {
 	t.Parallel()
-	node := startNode(t, limitConfig(startRedisWithHiddenShards(t).Addr, "{quota: 1000000, per: month}"))
-	go harness.Load{URLs: []string{node.URL("/a")}, Rate: 50}.Run(t.Context())
+	rightsByPrefix := map[string]string{"gateway": "", "{gateway}": documentedRights(t, rightsWithBraces)}
 
-	waitForAdviceOnShards(t, node)
-}
+	for prefix, moreRights := range rightsByPrefix {
+		t.Run(prefix, func(t *testing.T) {
+			t.Parallel()
+			redis := startRedisWithHiddenShards(t)
+			addRedisUser(t, redis, documentedRights(t, rightsOfGateway)+" +cluster|nodes "+moreRights)
 
-// The user in Redis has only the rights that the documentation lists for this prefix.
-func TestLimitsAreExactWithHiddenShardsAndBraces(t *testing.T) {
-	t.Parallel()
-	redis := startRedisWithHiddenShards(t)
-	const forThisServer = " +cluster|nodes" // unlike a proxy, it says in INFO that it is a cluster
-	addRedisUser(t, redis, documentedRights(t, rightsOfGateway)+" "+documentedRights(t, rightsWithBraces)+forThisServer)
-
-	config := limitConfig(redis.Addr, `
+			config := limitConfig(redis.Addr, `
       - {name: calls, key_by: user, quota: 20, per: month}
       - {name: daily, key_by: user, quota: 100, per: day}
-      - {name: rate, key_by: global, rps: 1000, wait_ms: 1000}`)
-	config.RedisMore = `username: gateway, password: secret, key_prefix: "{gateway}"`
-	nodes := harness.StartCluster(t, 2, config)
-	harness.WaitForRedis(t, nodes...)
+      - {name: large, key_by: user, quota: 1000000, per: month}
+      - {name: rate, key_by: user, rps: 100}
+      - {name: total, key_by: global, rps: 1000, wait_ms: 1000}`)
+			config.RedisMore = fmt.Sprintf("username: gateway, password: secret, key_prefix: %q", prefix)
+			nodes := harness.StartCluster(t, 2, config)
+			waitForProbes(t, redis, len(nodes))
 
-	expectServedOutOf30(t, nodes, "ann", noPlan, 20)
-	expectServedOutOf30(t, nodes, "bob", noPlan, 20)
+			expectServedOutOf30(t, nodes, "ann", noPlan, 20)
+			expectServedOutOf30(t, nodes, "bob", noPlan, 20)
 
-	expectUsage(t, nodes[0], "ann 20, bob 20")
-	for _, node := range nodes {
-		if line := node.Log.Line(`"level":"warn"`, "redis"); line != "" {
-			t.Errorf("a node warns: %s", line)
-		}
+			expectUsage(t, nodes[0], "ann 20, bob 20")
+			testutil.Eventually(t, "the large quota is billed", func() bool {
+				var list usageList
+				nodes[0].AdminRequest("GET", "/limits/large/usage", "").JSON(t, &list)
+				return list.String() == "ann 20, bob 20"
+			})
+			for _, node := range nodes {
+				if failed := node.Metrics().FailedCalls(); failed > 0 {
+					t.Errorf("%g calls of a node have failed", failed)
+				}
+			}
+		})
 	}
 }
 
-// A provider can add shards to a Redis that is in use.
-func TestStatusSaysWhatToWriteIfShardsAppearLater(t *testing.T) {
-	t.Parallel()
-	sharded := startRedisWithHiddenShards(t)
-	address := harness.StartRelay(t, harness.StartRedis(t).Addr)
+// waitForProbes waits until so many nodes have written their probe counter, and so have checked the server.
+func waitForProbes(t *testing.T, redis *harness.Redis, nodes int) {
+	t.Helper()
+	testutil.Eventually(t, "each node has sent a probe", func() bool {
+		return len(redis.Client.Keys(t.Context(), "*probes:*").Val()) == nodes
+	})
+}
 
-	// The calls of the second route keep succeeding.
-	node := startNodeWithRedis(t, nodeConfig(address.Addr, `
-routes:
-  - {path: /two, respond: {}, rate_limit: [{name: a, key_by: ip, rps: 5}, {name: b, key_by: global, rps: 5}]}
-  - {path: /one, respond: {}, rate_limit: {key_by: ip, rps: 5}}`))
-	testutil.Eventually(t, "a probe has succeeded", func() bool { return hasProbed(t, address.Addr) })
+// A provider can add shards to a Redis that is in use.
+func TestLimitsReturnToRedisAfterShardsAreAdded(t *testing.T) {
+	t.Parallel()
+	single := harness.StartRedis(t)
+	sharded := startRedisWithHiddenShards(t)
+	address := harness.StartRelay(t, single.Addr)
+	const twoLimits = `[{name: a, key_by: user, rps: 5}, {name: b, key_by: global, rps: 5}]`
+	node := startNode(t, limitConfig(address.Addr, twoLimits))
+	waitForProbes(t, single, 1)
 
 	address.SetTarget(sharded.Addr)
 	address.Close()
 	address.Open()
-	go harness.Load{URLs: []string{node.URL("/two"), node.URL("/one"), node.URL("/one")}, Rate: 30}.Run(t.Context())
 
-	waitForAdviceOnShards(t, node)
+	testutil.Eventually(t, "a request is counted in Redis", func() bool {
+		getAs(t, node, "carol", noPlan)
+		return len(sharded.Client.Keys(t.Context(), "*carol*").Val()) > 0
+	})
 }
 
-// hasProbed reports whether a node has written its probe counter to the Redis at addr.
-func hasProbed(t *testing.T, addr string) bool {
-	t.Helper()
-	return len(newRedisClient(t, redisAt(addr)).Keys(t.Context(), "*probes:*").Val()) > 0
+// Whatever else a server refuses for its hash slots, the operator learns what to write.
+func TestAdviceForKeysInSeveralSlots(t *testing.T) {
+	t.Parallel()
+	client := newRedisClient(t, reliableRedisAt(startRedisWithHiddenShards(t).Addr))
+
+	err := client.MGet(t.Context(), "a", "b").Err()
+
+	expectContains(t, "the advice", client.Advice(err), `redis.key_prefix: "{gateway}"`)
 }
 
 // These are the replies of Redis Software and its hosted versions to CLUSTER commands, and of other proxies. The first
