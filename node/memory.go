@@ -161,7 +161,7 @@ func (n *Node) logMemoryBudget(snapshot *routes.Snapshot) {
 
 	log := n.log.With().
 		Int("gomemlimit_bytes", limit).
-		Str("source", n.options.MemoryLimitSource).
+		Str("gomemlimit_source", n.options.MemoryLimitSource).
 		Int("needed_bytes", needed).
 		Int("max_in_flight", cfg.MaxInFlight).
 		Int("max_buffered_bytes", cfg.MaxBufferedBytes).

@@ -24,8 +24,8 @@ func TestEveryProcessHasAMemoryBudget(t *testing.T) {
 
 		_, budget := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, node, "memory budget"))
 
-		if !slices.Contains(test.wantSources, budget["source"]) {
-			t.Errorf("with %q: got the source %v, want one of %v", test.env, budget["source"], test.wantSources)
+		if source := budget["gomemlimit_source"]; !slices.Contains(test.wantSources, source) {
+			t.Errorf("with %q: got the source %v, want one of %v", test.env, source, test.wantSources)
 		}
 		if got := node.Metrics().Sum("go_gc_gomemlimit_bytes"); got != budget["gomemlimit_bytes"] {
 			t.Errorf("with %q: the runtime has the limit %v, but the budget is %v", test.env, got, budget)
