@@ -128,7 +128,7 @@ services:
       balancer: {aliases: [nodes]}  # the name that nginx looks up
     depends_on:
       config: {condition: service_healthy}
-      redis: {condition: service_started}
+      redis: {condition: service_started}  # it then also stops after the gateways have reported their usage
     mem_limit: 3g  # GOMEMLIMIT below, and the rest for socket buffers
     sysctls: *socket-buffers
     cpus: ${GATEWAY_CPUS:-1.0}  # for each gateway

@@ -158,6 +158,26 @@ func writeFile(t *testing.T, path, text string) {
 	}
 }
 
+// Compose stops a service before those that it depends on, so the gateways can still report their last usage.
+func TestComposeStopsTheGatewaysBeforeRedis(t *testing.T) {
+	t.Parallel()
+
+	var compose struct {
+		Services struct {
+			Gateway struct {
+				DependsOn map[string]any `yaml:"depends_on"`
+			} `yaml:"gateway"`
+		} `yaml:"services"`
+	}
+	if err := yaml.Unmarshal([]byte(read(t, "docker-compose.yml")), &compose); err != nil {
+		t.Fatal(err)
+	}
+
+	if got := compose.Services.Gateway.DependsOn; got["redis"] == nil {
+		t.Errorf("the gateway depends on %v, want redis too", got)
+	}
+}
+
 // Docker Compose sets every variable of config.yaml, or passes it on.
 func TestComposePassesVariablesOn(t *testing.T) {
 	t.Parallel()

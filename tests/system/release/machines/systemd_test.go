@@ -4,6 +4,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -46,6 +47,24 @@ func TestUnitWaitsLongerThanTheDrain(t *testing.T) {
 
 	if err != nil || seconds*1000 <= drainMS {
 		t.Errorf("TimeoutStopSec is %q, want more than the %d ms of server.drain_timeout_ms", value, drainMS)
+	}
+}
+
+// TestRebootOfTheMasterLosesNoUsage tries Debian's Redis. Other distributions and Valkey have other unit names.
+func TestUnitStopsBeforeRedisUnderItsUsualNames(t *testing.T) {
+	t.Parallel()
+	var after []string
+	for line := range strings.Lines(read(t, unitFile)) {
+		if units, found := strings.CutPrefix(line, "After="); found {
+			after = append(after, strings.Fields(units)...)
+		}
+	}
+
+	names := []string{"redis", "redis-server", "redis-sentinel", "valkey", "valkey-server", "valkey-sentinel"}
+	for _, name := range names {
+		if !slices.Contains(after, name+".service") {
+			t.Errorf("After= has %q, want %s.service too", after, name)
+		}
 	}
 }
 
