@@ -9,7 +9,6 @@ import (
 	"github.com/coder/websocket"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
 
 // openStreams opens a WebSocket and an EventSource with a JWT, and notes what happens to them.
@@ -40,7 +39,9 @@ func greetUser(w http.ResponseWriter, r *http.Request) {
 		_ = conn.Write(r.Context(), websocket.MessageText, []byte(user))
 		_, _, _ = conn.Read(r.Context())
 	case "/private/events":
-		nodetest.SendEvent(w, "retry: 100\ndata: "+user+"\n\n")
+		w.Header().Set("Content-Type", "text/event-stream")
+		fmt.Fprintf(w, "retry: 100\ndata: %s\n\n", user)
+		_ = http.NewResponseController(w).Flush()
 		<-r.Context().Done()
 	}
 }
