@@ -200,6 +200,9 @@ routes:
 		{"/app", "https://other.example/login?next=/app?", "https://other.example/login"},
 		{"/app", "//other.example/?", "//other.example/"},
 		{"/app", `/\other.example/?`, `/\other.example/`},
+		{"/app", "https://other.example/login#", "https://other.example/login"},
+		{"/app", "https://other.example/login/", ""},
+		{"/app", "?page=2&", "?page=2&jwt=" + token},
 		{"/app", "/b?", "/b?jwt=" + token},
 		{"/app", node.URL("/b?"), node.URL("/b?jwt=" + token)},
 	} {
@@ -218,10 +221,12 @@ func TestJWTInTheQueryCannotEditARedirect(t *testing.T) {
 jwt_query: jwt
 routes: [{path: /away, redirect: {to: "https://app.example.com/"}}]`)
 
-	got := node.Get("/away?jwt=app.exam&code=1").Header.Get("Location")
+	for _, text := range []string{"app.exam", "."} {
+		got := node.Get("/away?jwt=" + text + "&file=a.txt").Header.Get("Location")
 
-	if want := "https://app.example.com/?code=1"; got != want {
-		t.Errorf("got a redirect to %q, want %q", got, want)
+		if want := "https://app.example.com/?file=a.txt"; got != want {
+			t.Errorf("with %q: got a redirect to %q, want %q", text, got, want)
+		}
 	}
 }
 
