@@ -241,3 +241,20 @@ routes: [{path: /a, upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, bur
 	node.Get("/a?key=1").CheckStatus(t, "the first request", http.StatusOK)
 	node.Get("/a?key=2;jwt=a.b&key=1").CheckStatus(t, "the second request", http.StatusTooManyRequests)
 }
+
+// A value without a dot is no JWT, and is removed only after authentication. A limit must count by what is left then.
+func TestUnverifiedValueInTheQueryHidesNothingFromALimit(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `
+jwt_query: jwt
+api_key_auth: {query: key}
+routes:
+  - path: /a
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit: {rate: 1, per: day, burst: 1, key_by: "query:key"}`)
+	asAnn := []string{"Authorization", "Bearer " + harness.Token(t, "ann")}
+
+	node.Get("/a?key=1", asAnn...).CheckStatus(t, "the first request", http.StatusOK)
+	node.Get("/a?key=2;jwt=x&key=1", asAnn...).CheckStatus(t, "the second request", http.StatusTooManyRequests)
+}
