@@ -45,7 +45,7 @@ func cachedRoute(t *testing.T, backends int, start func(*testing.T) (addr string
 // fetches must be bounded, and the same with 20 backends as with one.
 func TestRevalidationsAreBoundedForTheNode(t *testing.T) {
 	t.Parallel()
-	checkSamePeak(t, fewAndMany{few: 1, many: 20}, func(t *testing.T, backends int) int {
+	checkSameMemory(t, fewAndMany{few: 1, many: 20}, func(t *testing.T, backends int) int {
 		node := startLimitedNode(t, h1, cachedRoute(t, backends, startUpstream))
 
 		// The cache gets ten times as many responses as an address can have requests in progress.
@@ -75,7 +75,7 @@ func TestRevalidationsAreBoundedForTheNode(t *testing.T) {
 // of these fills must be bounded, and the same with 20 unreachable backends as with one.
 func TestAbandonedCacheFillsAreBoundedForTheNode(t *testing.T) {
 	t.Parallel()
-	checkSamePeak(t, fewAndMany{few: 1, many: 20}, func(t *testing.T, backends int) int {
+	checkSameMemory(t, fewAndMany{few: 1, many: 20}, func(t *testing.T, backends int) int {
 		node := startLimitedNode(t, h2, cachedRoute(t, backends, startUnreachableBackend))
 
 		// The address abandons ten times as many requests as it can have in progress.
@@ -149,7 +149,7 @@ func TestAuthorizationAnswersAreBoundedForTheNode(t *testing.T) {
 	}
 
 	t.Parallel()
-	checkSamePeak(t, fewAndMany{few: 1, many: 20}, func(t *testing.T, services int) int {
+	checkSameMemory(t, fewAndMany{few: 1, many: 20}, func(t *testing.T, services int) int {
 		var routes strings.Builder
 		for i := range services {
 			fmt.Fprintf(&routes, `
@@ -177,12 +177,16 @@ func TestAuthorizationAnswersAreBoundedForTheNode(t *testing.T) {
 // node. So the comparison begins with 20 routes, whose documents are larger than any budget.
 func TestOpenAPIDocumentsAreBoundedForTheNode(t *testing.T) {
 	t.Parallel()
-	checkSamePeak(t, fewAndMany{few: 20, many: 140}, func(t *testing.T, routes int) int {
+	checkSameMemory(t, fewAndMany{few: 20, many: 140}, func(t *testing.T, routes int) int {
 		node := startLimitedNode(t, h1, documentedRoutes(t, routes))
 
 		// The node may keep fewer documents, but must serve each.
 		attack := load{connections: 1, requests: routes, requestAt: documentOfRoute, wantStatuses: []int{200}}
-		return checkPeak(node, halfOfMemory(), func() error { return node.send(attack) })
+		checkPeak(node, halfOfMemory(), func() error { return node.send(attack) })
+
+		// Compare what the node keeps. Its peak is mostly the garbage of the loads, and is set by the collection that
+		// a busy machine has delayed the most. So it grows with the number of loads, even if they keep nothing.
+		return node.heapStats().inUse
 	})
 }
 
@@ -194,7 +198,7 @@ func TestOpenAPIFetchesAreBoundedForTheNode(t *testing.T) {
 	}
 
 	t.Parallel()
-	checkSamePeak(t, fewAndMany{few: 20, many: 140}, func(t *testing.T, routes int) int {
+	checkSameMemory(t, fewAndMany{few: 20, many: 140}, func(t *testing.T, routes int) int {
 		node := startLimitedNode(t, h1, documentedRoutes(t, routes))
 
 		// All readers come at once. So a fetch can time out, and the responses can exceed the address's buffered bytes.

@@ -79,24 +79,24 @@ func checkPeak(node *node, allowed int, attack func() error) int {
 	return peak
 }
 
-// checkSamePeak runs a scenario with few and with many backends, routes or services. The peak that it returns for many
-// may exceed the one for few only by a margin. The load must reach the node's bound with few of them, or else even a
-// bounded peak would grow.
+// checkSameMemory runs a scenario with few and with many backends, routes or services. The bytes that it returns for
+// many may exceed the bytes for few only by a margin. The load must reach the node's bound with few of them, or else
+// even bounded memory would grow.
 //
 // The peaks of two equal runs differ by their garbage, which depends on when the collections ran. The margin is an
 // eighth of the memory limit. That is the size of one budget, so not even one more copy of a budget fits into it.
-func checkSamePeak(t *testing.T, sizes fewAndMany, scenario func(t *testing.T, count int) (peak int)) {
+func checkSameMemory(t *testing.T, sizes fewAndMany, scenario func(t *testing.T, count int) (bytes int)) {
 	t.Helper()
 	few, many := sizes.few, sizes.many
-	peaks := map[int]int{}
+	used := map[int]int{}
 	for _, count := range []int{few, many} {
-		t.Run(fmt.Sprint(count), func(t *testing.T) { peaks[count] = scenario(t, count) })
+		t.Run(fmt.Sprint(count), func(t *testing.T) { used[count] = scenario(t, count) })
 	}
 
-	hasBoth := len(peaks) == 2 // not if a run was skipped, or has killed its node
-	if allowed := peaks[few] + memoryLimit()/8; hasBoth && peaks[many] > allowed {
-		t.Errorf("the peak is %d MiB with %d and %d MiB with %d, want at most %d MiB",
-			peaks[few]>>20, few, peaks[many]>>20, many, allowed>>20)
+	hasBoth := len(used) == 2 // not if a run was skipped, or has killed its node
+	if allowed := used[few] + memoryLimit()/8; hasBoth && used[many] > allowed {
+		t.Errorf("the node needs %d MiB with %d and %d MiB with %d, want at most %d MiB",
+			used[few]>>20, few, used[many]>>20, many, allowed>>20)
 	}
 }
 
