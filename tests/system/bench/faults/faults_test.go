@@ -175,7 +175,7 @@ func nodeFaults() []fault {
 			undo:   func(t *testbed) { t.Nodes[last].Signal(syscall.SIGCONT) },
 		},
 		{
-			// New connections wait behind the slow requests, of which the node serves 64 at a time.
+			// New connections wait behind the slow clients, of which the node accepts 64 at a time.
 			name:      "node out of file descriptors",
 			needs:     setup{fewDescriptors: true},
 			duration:  8 * second,

@@ -1,8 +1,10 @@
 package faults
 
 import (
-	"context"
+	"bufio"
 	"fmt"
+	"io"
+	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -118,9 +120,9 @@ routes:
 
 	if t.needs.fewDescriptors {
 		common.Server += ", max_in_flight_per_client: 10000" // the load stands for many clients, but has one address
-		common.Sections += fmt.Sprintf(`
+		common.Sections += `
   - path: "/slow"
-    upstream: %q`, harness.StartUpstream(t.TB).URL)
+    respond: {body: "done"}`
 	}
 	return common
 }
@@ -203,17 +205,45 @@ func (t *testbed) link(version, config string) {
 	}
 }
 
-// exhaustDescriptors sends more slow requests to the last node than it has file descriptors for, since each needs two.
-// All of them must succeed.
+// exhaustDescriptors connects more slow clients to the last node than it has file descriptors. All of them must be
+// served. A slow upstream could not use up the descriptors, because it only gets its share of the node.
 func (t *testbed) exhaustDescriptors() {
-	client := harness.Client{Timeout: recoveryTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
-	url := t.Nodes[last].URL("/slow?delay_ms=2000")
-	for range fewDescriptors * 5 / 8 {
+	for range fewDescriptors * 5 / 4 {
 		t.slowRequests.Go(func() {
-			if resp, err := client.Send(context.Background(), http.MethodGet, url, ""); resp.Status != http.StatusOK {
-				failure := fmt.Sprintf("a slow request failed: status %d, %q, error %v", resp.Status, resp.Body, err)
+			if err := sendSlowly(t.Nodes[last].Addr); err != nil {
+				failure := fmt.Sprint("a slow request failed: ", err)
 				t.slowFailure.Store(&failure)
 			}
 		})
 	}
+}
+
+// sendSlowly pauses in the middle of a request's header. It returns an error unless the response is a 200.
+func sendSlowly(addr string) error {
+	conn, err := net.Dial("tcp", addr)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	if err := conn.SetDeadline(time.Now().Add(recoveryTimeout)); err != nil {
+		return err
+	}
+
+	if _, err := io.WriteString(conn, "GET /slow HTTP/1.1\r\nHost: example.com\r\n"); err != nil {
+		return err
+	}
+	time.Sleep(4 * time.Second) // less than read_timeout_ms
+	if _, err := io.WriteString(conn, "Connection: close\r\n\r\n"); err != nil {
+		return err
+	}
+
+	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("got status %d", resp.StatusCode)
+	}
+	return nil
 }
