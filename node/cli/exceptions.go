@@ -31,7 +31,8 @@ func (a *app) blocksCommand() *cobra.Command {
 func (a *app) addBlockCommand() *cobra.Command {
 	var address, user string
 	var hold time.Duration
-	cmd := a.command("add", "Block a user or an address on all routes", apiFlags, func([]string) error {
+	const short = "Block a user or an address, and end its requests in progress"
+	cmd := a.command("add", short, apiFlags, func([]string) error {
 		body := map[string]any{"address": address, "user": user, "for_s": hold / time.Second}
 		return changeAndShow(a, http.MethodPost, "/blocks", body, describeException)
 	})

@@ -24,7 +24,7 @@ func (a *app) keysCommand() *cobra.Command {
 		a.command("list", "List all keys, without their secrets", apiFlags, a.listKeys),
 		a.updateKeyCommand(),
 		a.rotateKeyCommand(),
-		a.command("delete NAME", "Delete a key", apiFlags, a.deleteKey),
+		a.command("delete NAME", "Delete a key, and end its requests in progress", apiFlags, a.deleteKey),
 		a.command("generate NAME", "Print a new key and its line for api_keys, without a node",
 			jsonFlag, a.generateKey),
 	)

@@ -210,7 +210,8 @@ func (a *app) cacheCommand() *cobra.Command {
 }
 
 func (a *app) revokeCommand() *cobra.Command {
-	return a.revocationCommand("revoke", "Revoke a JWT, or all JWTs of a user", http.MethodPost, "revoked ")
+	const short = "Revoke one JWT or all of a user, and end requests in progress"
+	return a.revocationCommand("revoke", short, http.MethodPost, "revoked ")
 }
 
 func (a *app) revocationsCommand() *cobra.Command {
