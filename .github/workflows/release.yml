@@ -38,5 +38,8 @@ jobs:
             --sbom=true --provenance=true --push -t "ghcr.io/${GITHUB_REPOSITORY,,}:$version" .
         env: {GH_TOKEN: "${{ github.token }}"}
       - name: Publish the archives, the Helm chart and the checksums
-        run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file dist/NOTES.md dist/*
+        run: |
+          flags=()
+          if [[ $GITHUB_REF_NAME == *-* ]]; then flags=(--prerelease --latest=false); fi  # such as v1.0.0-rc.1
+          gh release create "$GITHUB_REF_NAME" --verify-tag "${flags[@]}" --notes-file dist/NOTES.md dist/*
         env: {GH_TOKEN: "${{ github.token }}"}

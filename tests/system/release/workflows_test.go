@@ -48,6 +48,17 @@ func workflowSteps(t *testing.T) []workflowStep {
 	return steps
 }
 
+// commandsOfStep returns the shell commands of the step whose name begins with prefix.
+func commandsOfStep(t *testing.T, prefix string) string {
+	t.Helper()
+	steps := workflowSteps(t)
+	i := slices.IndexFunc(steps, func(s workflowStep) bool { return strings.HasPrefix(s.Name, prefix) })
+	if i < 0 {
+		t.Fatalf("no workflow has a step whose name begins with %q", prefix)
+	}
+	return steps[i].Run
+}
+
 // The owner of an action can move a tag to other code, but not a commit.
 func TestActionsArePinned(t *testing.T) {
 	t.Parallel()
@@ -81,12 +92,7 @@ func TestTagMustBeTheNewestVersion(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "the check of the tag", "bash")
 
-	steps := workflowSteps(t)
-	i := slices.IndexFunc(steps, func(s workflowStep) bool { return strings.HasPrefix(s.Name, "Check that the tag") })
-	if i < 0 {
-		t.Fatal("no workflow checks the tag")
-	}
-	checkTag := steps[i].Run
+	checkTag := commandsOfStep(t, "Check that the tag")
 
 	tests := []struct {
 		name        string
@@ -98,6 +104,17 @@ func TestTagMustBeTheNewestVersion(t *testing.T) {
 			name:      "the newest version",
 			changelog: "# Changelog\n## 1.1.0\n### Added\n## 1.0.0\n",
 			tag:       "v1.1.0",
+		},
+		{
+			name:      "a release candidate",
+			changelog: "# Changelog\n## 1.0.0-rc.1\n",
+			tag:       "v1.0.0-rc.1",
+		},
+		{
+			name:        "the final version, while the changelog has its candidate",
+			changelog:   "# Changelog\n## 1.0.0-rc.1\n",
+			tag:         "v1.0.0",
+			wantFailure: true,
 		},
 		{
 			name:        "an older version",
@@ -121,6 +138,50 @@ func TestTagMustBeTheNewestVersion(t *testing.T) {
 
 			if (err != nil) != test.wantFailure {
 				t.Errorf("got the error %v, want a failure: %t\n%s", err, test.wantFailure, output)
+			}
+		})
+	}
+}
+
+// Users who follow the latest release, or an image tag such as latest or 1, must not get a release candidate.
+func TestReleaseCandidateIsNotTheLatestRelease(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, "the steps that publish a release", "bash")
+
+	// These functions replace the programs, and print their arguments.
+	const fakePrograms = `
+docker() { echo docker "$@"; }
+gh() { echo gh "$@"; }
+go() { echo go1.26.0; }
+`
+	publish := fakePrograms + commandsOfStep(t, "Publish the image") + commandsOfStep(t, "Publish the archives")
+
+	tests := []struct {
+		tag         string
+		wantImages  []string
+		wantRelease string
+	}{
+		{
+			tag:         "v1.0.0-rc.1",
+			wantImages:  []string{"ghcr.io/acme/gateway:1.0.0-rc.1"},
+			wantRelease: "gh release create v1.0.0-rc.1 --verify-tag --prerelease --latest=false --notes-file",
+		},
+		{
+			tag:         "v1.0.0",
+			wantImages:  []string{"ghcr.io/acme/gateway:1.0.0"},
+			wantRelease: "gh release create v1.0.0 --verify-tag --notes-file",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.tag, func(t *testing.T) {
+			output := mustShell(t, t.TempDir(), publish, "GITHUB_REF_NAME="+test.tag, "GITHUB_REPOSITORY=acme/gateway")
+
+			images := regexp.MustCompile(`ghcr\.io/\S+`).FindAllString(output, -1)
+			if !slices.Equal(images, test.wantImages) {
+				t.Errorf("got the images %q, want %q", images, test.wantImages)
+			}
+			if !strings.Contains(output, test.wantRelease) {
+				t.Errorf("got the commands\n%s\nwant %q", output, test.wantRelease)
 			}
 		})
 	}
