@@ -59,8 +59,16 @@ var diagnosticOutputs = map[string][]string{
 	"json gateway events: ":               nil,
 }
 
-// isPromised reports whether a name must stay. Only some fields of [diagnosticOutputs] need not.
+// experimentalNames are left out of the promise. So are the values of the Helm chart, which no test here collects.
+var experimentalNames = []string{"config routes.openapi", "config defaults.openapi"}
+
+// isPromised reports whether a name must stay. Only [experimentalNames] and some fields of [diagnosticOutputs] need
+// not.
 func isPromised(name string) bool {
+	if slices.Contains(experimentalNames, name) {
+		return false
+	}
+
 	for prefix, promised := range diagnosticOutputs {
 		if field, ok := strings.CutPrefix(name, prefix); ok {
 			return slices.Contains(promised, field)
@@ -105,7 +113,8 @@ func TestStableNames(t *testing.T) {
 
 	for _, name := range listed.sorted() {
 		if !actual[name] {
-			t.Errorf("%q was removed or changed, which needs a new major version; see %s", name, stableNamesFile)
+			t.Errorf("%q was removed or changed, which after 1.0.0 needs a new major version; see %s",
+				name, stableNamesFile)
 		}
 	}
 	for _, name := range actual.sorted() {
@@ -122,15 +131,12 @@ func (n names) addf(format string, args ...any) { n[fmt.Sprintf(format, args...)
 
 func (n names) sorted() []string { return slices.Sorted(maps.Keys(n)) }
 
-// addSettings adds the configuration keys with their defaults, and the Helm values. TestSchemaIsCurrent compares the
-// schema with the Go types.
+// addSettings adds the configuration keys with their defaults, and the built-in endpoints. TestSchemaIsCurrent compares
+// the schema with the Go types.
 func (n names) addSettings(t *testing.T) {
 	t.Helper()
 	schema := parseObject(t, config.Schema)
 	n.addProperties("config ", schema, schema)
-
-	schema = parseObject(t, readFile(t, "../../deploy/helm/values.schema.json"))
-	n.addProperties("helm ", schema, schema)
 
 	for _, path := range config.Default().Server.Builtin.DataPaths() {
 		n.addf("endpoint %s", path)

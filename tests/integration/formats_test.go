@@ -25,7 +25,7 @@ import (
 // build cannot share a cluster with that release. See "Formats" in CONTRIBUTING.md.
 
 // recordingFile is named after the next release. The files of earlier releases never change.
-const recordingFile = "testdata/formats/1.0.json"
+const recordingFile = "testdata/formats/1.0.0-rc.1.json"
 
 var record = flag.Bool("record", false, "let TestRecordFormats write "+recordingFile)
 

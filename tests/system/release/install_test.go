@@ -19,12 +19,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// newestVersion returns the first version in the changelog, or 1.0.0 before the first release.
+// newestVersion returns the first version in the changelog, such as 1.2.0 or 1.0.0-rc.1.
 func newestVersion(t *testing.T) string {
 	t.Helper()
 	match := regexp.MustCompile(`(?m)^## (\d+\.\d+\.\d+\S*)`).FindStringSubmatch(read(t, "CHANGELOG.md"))
 	if match == nil {
-		return "1.0.0"
+		t.Fatal("CHANGELOG.md names no version")
 	}
 	return match[1]
 }

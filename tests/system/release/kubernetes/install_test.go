@@ -35,7 +35,7 @@ func documentedChartURL(t *testing.T) string {
 func TestChartOfRelease(t *testing.T) {
 	t.Parallel()
 
-	const version = "7.8.9" // arbitrary, but not the one in Chart.yaml
+	const version = "7.8.9-rc.2" // an arbitrary release candidate, but not the one in Chart.yaml
 	archive := filepath.Join(t.TempDir(), filepath.Base(documentedChartURL(t)))
 	cmd := exec.CommandContext(t.Context(), "deploy/release-chart.sh", version, archive)
 	cmd.Dir = harness.Path(".")
