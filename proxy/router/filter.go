@@ -121,15 +121,24 @@ func CommonPath(a, b string) (path string, exists bool) {
 	return commonPath(p, q)
 }
 
-// tiesWith reports whether neither pattern takes precedence over the other. It looks at the first segment in which
-// their wildcards differ. They tie if both have the same amount of text around a * there, as a* and *b do.
-func (p pattern) tiesWith(q pattern) bool {
-	for i := range min(len(p.segments), len(q.segments)) {
-		a := p.segments[i]
-		b := q.segments[i]
-		if a.wild != b.wild || a.filter != b.filter {
-			return a.length() > 0 && a.length() == b.length()
+// tiesWith reports whether the router would have no rule for choosing between two different patterns, if a path matched
+// both. Whether such a path exists is a question for [commonPath].
+//
+// The router compares patterns from left to right, and the first segment in which their wildcards differ decides. Of
+// two wildcards with text around the *, the one with more text wins. So /ab* wins against /*b, but /a* ties with /*b.
+func (p pattern) tiesWith(other pattern) bool {
+	for i := range min(len(p.segments), len(other.segments)) {
+		ours := p.segments[i]
+		theirs := other.segments[i]
+
+		// Two literals, or two equal wildcards, leave the decision to a later segment.
+		if ours.wild == theirs.wild && ours.filter == theirs.filter {
+			continue
 		}
+
+		// Any other pair has a fixed order. For example, a literal wins against a*, and a* wins against :id.
+		bothHaveTextAroundStar := ours.filter.length() > 0 && theirs.filter.length() > 0
+		return bothHaveTextAroundStar && ours.filter.length() == theirs.filter.length()
 	}
 	return false
 }
