@@ -159,62 +159,85 @@ func (c *Config) findTie(i int) error {
 	return nil
 }
 
-// inheritBases adds to each variant the rules of its base route.
+// inheritBases copies the rules of each base route to its variants, and returns an error if a client could escape a
+// rule. For example, /orders with the header X-Beta is a variant of the base route /orders, see [Route.IsVariant].
 //
-// Clients choose their headers and query, so they decide whether a variant or its base route gets a request. This has
-// two consequences. A variant must not switch off a rule of its base route, or clients could escape the rule by
-// selecting the variant. And a variant may only add access rules if neither the base route nor another variant leads to
-// the same upstream, or clients could escape them by avoiding the variant.
+// Clients choose their headers and query, so they decide which of the two routes gets a request. They could escape a
+// rule in two ways: by selecting a variant that switches it off, or by avoiding a variant that adds it.
 func (c *Config) inheritBases() error {
-	var errs []error
-	bases := map[int]int{} // the base route of each variant
+	var variants []int
 	for i := range c.Routes {
-		if !c.Routes[i].IsVariant() || c.BaseOf(i) < 0 {
-			continue
+		// validateVariant reports a variant that has no base route.
+		if c.Routes[i].IsVariant() && c.BaseOf(i) >= 0 {
+			variants = append(variants, i)
 		}
-		bases[i] = c.BaseOf(i)
+	}
 
-		defaults := c.Routes[i].Access
-		contradictions, err := c.inheritBase(i, bases[i])
-		err = errors.Join(err, c.checkLostDefaults(i, bases[i], defaults))
-		if err != nil {
-			errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), err))
+	// Copy the rules, and report each one that a variant switches off.
+	var errs []error
+	for _, variant := range variants {
+		base := c.BaseOf(variant)
+		section := fmt.Sprintf("routes[%d]", variant)
+		rulesBefore := c.Routes[variant].Access
+
+		contradictions, inheritErr := c.inheritBase(variant, base)
+		defaultsErr := c.checkLostDefaults(variant, base, rulesBefore)
+		if err := errors.Join(inheritErr, defaultsErr); err != nil {
+			errs = append(errs, check.Section(section, err))
 		}
 		for _, key := range contradictions {
-			errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].%s", i, key),
+			errs = append(errs, check.Errorf(section+"."+key,
 				"must not switch off or change what routes[%d] requires, "+
-					"because clients choose the variant; leave it out, or make it stricter", bases[i]))
+					"because clients choose the variant; leave it out, or make it stricter", base))
 		}
 	}
+	if len(errs) > 0 {
+		return errors.Join(errs...)
+	}
 
-	// Report access rules that a variant adds, but that clients can avoid through another route to the same upstream.
-	// This check is skipped as soon as there is any error.
-	for _, i := range slices.Sorted(maps.Keys(bases)) {
-		r := &c.Routes[i]
-		base := &c.Routes[bases[i]]
-		added := missingKeys(c.accessRules(r), c.accessRules(base))
-		if c.replacesAuthentication(r, base) {
-			added = without(added, []string{"auth_required", "issuers", "require", "forward_auth"})
-		}
-
-		for _, j := range c.byScope[r.Scope()] {
-			other := &c.Routes[j]
-			isAlternative := j == bases[i] || other.IsVariant()
-			if len(errs) > 0 || !isAlternative || !r.sharesUpstream(other) {
-				continue
-			}
-
-			for _, key := range missingKeys(c.accessRules(r), c.accessRules(other)) {
-				if slices.Contains(added, key) {
-					errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].%s", i, key),
-						"must not be stricter than in routes[%d], which has the same "+
-							"upstream, because clients can avoid the variant; move it there, or use another path. "+
-							"For \"cookie or bearer token\", see docs/reference/routing.md", j))
-				}
-			}
+	// Now that all variants have their final rules, they can be compared with each other.
+	for _, variant := range variants {
+		if err := c.checkAvoidableRules(variant); err != nil {
+			return err
 		}
 	}
-	return errors.Join(errs...)
+	return nil
+}
+
+// checkAvoidableRules returns an error if variant i adds access rules that a client can avoid. That is the case if the
+// base route or another variant leads to the same upstream without them. Only the first such route is reported.
+func (c *Config) checkAvoidableRules(i int) error {
+	variant := &c.Routes[i]
+	base := &c.Routes[c.BaseOf(i)]
+	rules := c.accessRules(variant)
+
+	added := missingKeys(rules, c.accessRules(base))
+	if c.replacesAuthentication(variant, base) {
+		// Another kind of authentication, such as a token instead of a cookie, is an alternative and no addition.
+		added = without(added, []string{"auth_required", "issuers", "require", "forward_auth"})
+	}
+
+	for _, j := range c.byScope[variant.Scope()] {
+		other := &c.Routes[j]
+		clientCanChoose := other == base || other.IsVariant()
+		if !clientCanChoose || !variant.sharesUpstream(other) {
+			continue
+		}
+
+		var errs []error
+		for _, key := range missingKeys(rules, c.accessRules(other)) {
+			if slices.Contains(added, key) {
+				errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].%s", i, key),
+					"must not be stricter than in routes[%d], which has the same "+
+						"upstream, because clients can avoid the variant; move it there, or use another path. "+
+						"For \"cookie or bearer token\", see docs/reference/routing.md", j))
+			}
+		}
+		if len(errs) > 0 {
+			return errors.Join(errs...)
+		}
+	}
+	return nil
 }
 
 // inheritBase adds the rules of base route b to variant i. It returns the keys with which the variant contradicts those
