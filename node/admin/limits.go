@@ -103,7 +103,7 @@ func (s *Server) refundLimit(c fiber.Ctx) error {
 	}
 
 	event.New = fmt.Sprintf("%d used, %d refunded", after.Used, tokens)
-	if mayBeScaled(found, after) {
+	if mayAssumeWrongRate(found, after) {
 		event.New += fmt.Sprintf(", as shares of %d", after.Capacity)
 	}
 	s.record(c, event)
@@ -127,7 +127,7 @@ func (s *Server) sendUsage(c fiber.Ctx, found limits.Lookup, state limits.State,
 // usageWarning returns why the usage of a bucket may not be what the operator has asked for, or "".
 func (s *Server) usageWarning(found limits.Lookup, state limits.State) string {
 	switch hint := s.wrongBucketHint(found); {
-	case state.Used > 0 && mayBeScaled(found, state):
+	case state.Used > 0 && mayAssumeWrongRate(found, state):
 		return scaledWarning(state)
 	case state.Used == 0 && hint != "":
 		return hint
@@ -228,13 +228,21 @@ func describeUsage(found limits.Lookup, state limits.State) usageResponse {
 	return usage
 }
 
-// mayBeScaled reports whether the tokens in state may stand for another number of requests.
+// mayAssumeWrongRate reports whether the token counts in state may have been computed with a rate that is not the
+// caller's.
 //
-// With number_from, a claim gives each caller its own rate. Redis stores the usage as the time to refill it, and only a
-// node that has served the caller knows the rate. If the bucket has the configured capacity, this node may not know the
-// rate, and may have converted that time to tokens with the configured one.
-func mayBeScaled(found limits.Lookup, state limits.State) bool {
-	return found.Bucket.Limit.HasOwnRates && state.Capacity == found.Bucket.Limit.Capacity
+// With number_from, a claim in the caller's credentials replaces the configured rate and scales the burst. Redis does
+// not store tokens, but the time to refill the bucket. A node that has not served the caller has not seen the claim, so
+// it converts that time with the configured rate. If the configured burst is 100, a caller who has used 500 of its own
+// 1,000 tokens is then shown with 50 of 100.
+func mayAssumeWrongRate(found limits.Lookup, state limits.State) bool {
+	configured := found.Bucket.Limit
+	if !configured.HasOwnRates {
+		return false // all callers have the configured rate
+	}
+
+	// Any other capacity comes from the claim. This one means that the claim is unknown here, or changes nothing.
+	return state.Capacity == configured.Capacity
 }
 
 func scaledWarning(state limits.State) string {
@@ -269,7 +277,7 @@ func (s *Server) callerLimits(c fiber.Ctx) error {
 
 		usage := describeUsage(found, state)
 		usage.Block = s.findBlock(cmp.Or(found.User, caller.Name), found)
-		if state.Used > 0 && mayBeScaled(found, state) {
+		if state.Used > 0 && mayAssumeWrongRate(found, state) {
 			usage.Warning = scaledWarning(state)
 		}
 		all = append(all, usage)
