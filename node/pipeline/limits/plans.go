@@ -145,7 +145,9 @@ func (l *Limit) isSharedByPlans() bool {
 		// A semaphore has one capacity for its whole queue, so the members of a team must not bring different ones.
 		return l.Scope == limiter.ScopeUser
 	default:
-		// A rate stores its usage as the time to refill it, so a shared bucket would stay empty after an upgrade.
+		// A rate limit does not store a number of tokens, but the time at which its bucket is full again (GCRA). With a
+		// shared bucket, a caller who has used up 10 requests an hour and then upgrades to 1,000 an hour would find all
+		// 1,000 used up. So each plan has buckets of its own.
 		return false
 	}
 }
