@@ -10,4 +10,7 @@
 //
 // Spans are sent by the official exporter, otlptracehttp. It imports gRPC, whose debug pages add 13 MB to the binary
 // unless it is built with the tag grpcnotrace.
+//
+// Its tests with whole nodes are in tests/node/operations and tests/integration, and those of its memory in
+// tests/node/memory.
 package telemetry
