@@ -1,4 +1,4 @@
-// Package memory tests that neither one address nor an upstream can exhaust a node's memory.
+// Package memory tests that neither clients nor an upstream can exhaust a node's memory.
 //
 // The tests trust none of the gateway's counters. They run a node as a process of its own, let many clients misbehave
 // in the same way, and read the live heap and the stacks from the Go runtime.
@@ -11,6 +11,8 @@
 // cover hostile upstreams, forged tokens, and what outlives a request. The last kind runs with few and with many
 // backends, routes or services, and the peak must be the same. Without -container, their node has the budgets of
 // 128 MiB, and gets a quarter of the load.
+//
+// TestCrowdCannotExhaustTheNode fills all budgets at once from many addresses. It only runs with -container.
 //
 // To see what holds the memory, run a row with -profiles DIRECTORY, and open its file with `go tool pprof`.
 package memory
