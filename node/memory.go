@@ -15,7 +15,7 @@ import (
 )
 
 // These constants estimate how much memory a node needs, see docs/operate/tuning.md. The sizes are allocated bytes, as
-// the garbage collector counts them, and not resident memory. tests/system/bench/container measures them.
+// the garbage collector counts them, and not resident memory. tests/node/memory measures them.
 //
 // Whatever a request starts either ends before its admission does, or is in one of these stores. Each has one bound for
 // the whole node, however many routes, backends, services and reloads there are:
@@ -47,7 +47,7 @@ import (
 // connections, which take a few KiB each, and at most about 100, for connections.idle_timeout_ms.
 const (
 	baseBytes    = 18 << 20  // a node without requests, with its queue of log lines
-	requestBytes = 100 << 10 // one request; an event stream needs up to 72 KiB, and large headers need more
+	requestBytes = 100 << 10 // one request or event stream; large headers need more
 
 	// The memory limit is divided by each of these numbers to get the default of a setting. The defaults leave about a
 	// quarter of the limit free, because with less, the garbage collector would run all the time. If all caches are
