@@ -411,14 +411,18 @@ func TestInvalidLimits(t *testing.T) {
 	   {rps: 1, key_by: "header:X-Tenant"}, {rps: 1, key_by: "claim:https://x/t"}`)
 
 	// Rates and waiting. The burst defaults to the rate, and a request can wait for at most 10 minutes. The error for
-	// too high a rate rounds it to whole requests a second.
+	// too high a rate gives the maximum of 100000 a second in the user's period.
 	f(`{rps: 1, cost: 2}`, ".cost: must be from 1 to the burst 1, got 2")
 	f(`{rps: 1, cost: -1}`, ".cost: must be from 1 to the burst 1, got -1")
 	f(`{rate: 5, per: week}`, `.per: must be one of second, minute, hour, day, got "week"`)
 	f(`{rps: 5, per: hour}`, `.per: needs rate or quota, got "hour" without them`)
 	f(`{rps: 5, rate: 5}`, ".rate: must not be used together with rps, got both")
 	f(`{rate: -5, per: day}`, ".rate: must be at least 1, got -5")
-	f(`{rate: 6000001, per: minute}`, ".rate: must be at most 100000 per second, got 100000") // 60 * 100000 + 1
+	f(`{rps: 100001}`, ".rps: must be at most 100000 per second, got 100001")
+	f(`{rate: 6000000, per: minute}`)
+	f(`{rate: 6000001, per: minute}`, ".rate: must be at most 6000000 per minute, got 6000001")
+	f(`{rate: 360000001, per: hour}`, ".rate: must be at most 360000000 per hour, got 360000001")
+	f(`{rate: 8640000001, per: day}`, ".rate: must be at most 8640000000 per day, got 8640000001")
 	f(`{}`, ".rps: must be at least 1, got 0")
 	f(`{quota: 5, per: day, burst: 2}`, ".burst: must not be used together with quota, got 2")
 	f(`{rps: 5, wait_ms: 600001}`, `.wait_ms: must be from 0 to 600000, got 600001`)
