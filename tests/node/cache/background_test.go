@@ -26,7 +26,7 @@ routes:
 	inFlight = "max_in_flight: 128, max_in_flight_per_client: 4"
 
 	fetchesOfNode  = 128 / 4               // background fetches may use a quarter of max_in_flight
-	fetchesOfRoute = fetchesOfNode * 7 / 8 // a route leaves an eighth of the free ones to others
+	fetchesOfRoute = fetchesOfNode * 7 / 8 // the first route that hangs leaves an eighth to others
 )
 
 // hangingSite is a node with stale responses. Its upstream hangs for all routes but /healthy, until recovery is closed.
@@ -108,8 +108,10 @@ func TestBackgroundFetchesAreBoundedAndLeaveRoomForOtherRoutes(t *testing.T) {
 		t.Errorf("the metric has %v postponed revalidations, want %v", postponed, want)
 	}
 
-	// A reload does not forget them: /shop/ gets no more. The next route gets seven eighths of the remaining four,
-	// rounded down to three. The route /new only makes the file differ.
+	// A reload does not forget them: /shop/ gets no more. The fewer fetches are free, the fewer a route may hold. So
+	// /blog/ gets three of the remaining four: with one free, a route must hold less than 56 * 1 * 1 / 32 = 1.75, and
+	// with two less than 56 * 2 * 2 / 32 = 7 (see threshold in package budget). The route /new only makes the file
+	// differ.
 	nodetest.Reload(t, site.Node, nodetest.ConfigFile(staleRoutes+"  - {path: /new, respond: {}}\n", inFlight))
 	site.readAll(t, "/shop/")
 	site.readAll(t, "/blog/")
