@@ -3,9 +3,11 @@ package quota
 import (
 	"fmt"
 	"os"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -173,25 +175,48 @@ func TestRealCostsSurviveTheEvictionOfTheirBucket(t *testing.T) {
 	})
 }
 
-// Retain must drop all old counters, even if concurrent checks add and evict some during its pass over them.
-// The scheduler decides whether they do. That a pass releases the lock is checked by TestYieldingReleasesTheLock.
+// A pass over all counters must not hold up requests. Retain must drop all old counters, although checks add and evict
+// some in the middle of its pass.
+//
+// The test runs on one processor, so it is not parallel. Each time that the pass yields, the processor then goes to the
+// checks, however busy the machine is.
 func TestChecksRunDuringAPassOverAllBuckets(t *testing.T) {
-	t.Parallel()
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+
+	const size = 64 * 256 // counters; a pass yields after every 256
 	node := newNodeWithoutRedis()
-	node.max = 1024 // counters; a pass releases the lock after every 256
+	node.max = size
 	limit := daily(limiter.Limit{Capacity: 10})
 	fillStore := func(keyPrefix string) {
-		for i := range node.max {
+		for i := range size {
 			sendRequest(t, node, limiter.Bucket{Key: keyPrefix + strconv.Itoa(i), Limit: limit})
 		}
 	}
+	countStored := func() int {
+		node.mu.Lock()
+		defer node.mu.Unlock()
+		return node.counters.Len()
+	}
 	fillStore("old")
 
-	var checks sync.WaitGroup
-	checks.Go(func() { fillStore("new") })
-	node.Retain(nil) // keeps no quota
-	checks.Wait()
+	// The first check comes when the pass has dropped some counters.
+	var hasPassEnded atomic.Bool
+	var pass sync.WaitGroup
+	pass.Go(func() {
+		node.Retain(nil) // keeps no quota
+		hasPassEnded.Store(true)
+	})
+	for countStored() == size && !hasPassEnded.Load() {
+		runtime.Gosched()
+	}
+	sendRequest(t, node, limiter.Bucket{Key: "first", Limit: limit})
+	storedAfterCheck := countStored()
+	fillStore("new")
+	pass.Wait()
 
+	if storedAfterCheck <= 1 { // the check has added one
+		t.Error("the first check ended after the pass had dropped all old counters, want it to run during the pass")
+	}
 	for counter := range node.counters.All() {
 		if strings.Contains(counter.key, "old") {
 			t.Fatalf("the store still has %s", counter.key)
