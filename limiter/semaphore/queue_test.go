@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -236,6 +238,71 @@ func TestPermitsAreRenewedBeforeAnOutageEnds(t *testing.T) {
 		service.expectMostAtOnce(1)
 		if got := node.limiter.Mode(); got != limiter.ModeRedis {
 			t.Errorf("the mode is %s, want redis", got)
+		}
+	})
+}
+
+// Redis has lost a permit that is in use, and the node with the queue is the first to prepare its return. It must only
+// restore its queue. If it also asked for grants, it would get the permit that the other node has yet to restore.
+func TestPermitsAreRestoredBeforeAnyIsGranted(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		redis := fakeredis.New(t)
+		nodeWithPermit := startNode(t, redis)
+		nodeWithQueue := startNode(t, redis)
+		service := newService(t, limiter.Limit{Capacity: 1, Wait: time.Minute}, nodeWithPermit, nodeWithQueue)
+		service.send(0, 10*time.Second)
+		synctest.Wait()
+		service.send(1, time.Second) // waits for the permit
+		synctest.Wait()
+
+		// No time passes, so no periodic renewal comes in between.
+		redis.FlushAll()
+		for _, node := range []*Set{nodeWithQueue, nodeWithPermit} {
+			if err := (watcher{node}).Prepare(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+		}
+		service.expectStarted(1)
+
+		service.requests.Wait()
+		service.expectStarted(2)
+		service.expectMostAtOnce(1)
+	})
+}
+
+// A Redis that has restarted knows no script. If the node restored its permits before it loaded the script, it would
+// send each call twice, the second time with the script's source.
+func TestScriptIsLoadedBeforePermitsAreRestored(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		redis := fakeredis.New(t)
+		node := startNode(t, redis)
+		acquire(t.Context(), node, limiter.Bucket{Key: "ann", Limit: concurrency(limiter.Limit{Capacity: 1})})
+		if err := node.redis.ScriptFlush(t.Context()).Err(); err != nil {
+			t.Fatal(err)
+		}
+
+		var commands []string
+		var mu sync.Mutex
+		scriptCommand := regexp.MustCompile(`\r\n(script|eval|evalsha)\r\n`)
+		redis.Requests(func(request []byte) ([]byte, bool) {
+			mu.Lock()
+			defer mu.Unlock()
+			for _, match := range scriptCommand.FindAllSubmatch(request, -1) {
+				commands = append(commands, string(match[1]))
+			}
+			return request, true
+		})
+		if err := (watcher{node}).Prepare(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		redis.Requests(nil)
+
+		mu.Lock()
+		defer mu.Unlock()
+		if want := []string{"script", "evalsha"}; !slices.Equal(commands, want) {
+			t.Errorf("the node has sent the commands %q, want %q", commands, want)
 		}
 	})
 }
