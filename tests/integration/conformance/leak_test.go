@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -49,9 +50,29 @@ func faultyUpstream(w http.ResponseWriter, r *http.Request) {
 		}
 	case "/large":
 		_, _ = io.WriteString(w, strings.Repeat("x", 200_000))
+	case "/socket", "/socket/reset":
+		serveWebSocket(w, r)
 	default:
 		_, _ = io.Copy(w, r.Body)
 	}
+}
+
+// serveWebSocket accepts a WebSocket, and echoes its bytes until the client leaves. For /socket/reset, it resets the
+// connection after the first byte instead.
+func serveWebSocket(w http.ResponseWriter, r *http.Request) {
+	conn, buffered, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		panic(err)
+	}
+	defer conn.Close()
+	_, _ = io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+
+	if r.URL.Path == "/socket/reset" {
+		_, _ = buffered.ReadByte()
+		_ = conn.(*net.TCPConn).SetLinger(0)
+		return
+	}
+	_, _ = io.Copy(conn, buffered.Reader)
 }
 
 // mixedClient sends all kinds of requests. One in twenty fails.
@@ -80,7 +101,7 @@ func (c mixedClient) send(ctx context.Context, i int) error {
 
 // sendFailing sends a request that the upstream or the client aborts. Nothing depends on its result.
 func (c mixedClient) sendFailing(ctx context.Context, i int) {
-	switch i % 6 {
+	switch i % 8 {
 	case 0:
 		_ = c.request(ctx, "GET", "/reset", "")
 	case 1:
@@ -95,7 +116,41 @@ func (c mixedClient) sendFailing(ctx context.Context, i int) {
 		c.sendRaw("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 20000\r\n\r\n" + strings.Repeat("x", 15_000))
 	case 5: // the client sends a malformed header
 		c.sendRaw("GET / HTTP/1.1\r\nHost: a\r\nBad Name: 1\r\n\r\n")
+	case 6: // the client resets a WebSocket
+		if conn, err := c.openWebSocket("/socket"); err == nil {
+			_ = conn.SetLinger(0)
+			_ = conn.Close()
+		}
+	case 7: // the upstream resets a WebSocket
+		if conn, err := c.openWebSocket("/socket/reset"); err == nil {
+			_, _ = io.WriteString(conn, "x")
+			_, _ = io.Copy(io.Discard, conn)
+			_ = conn.Close()
+		}
 	}
+}
+
+// openWebSocket returns a connection whose handshake has succeeded.
+func (c mixedClient) openWebSocket(path string) (*net.TCPConn, error) {
+	conn, err := net.Dial("tcp", c.addr)
+	if err != nil {
+		return nil, err
+	}
+	_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
+
+	fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n", path)
+	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		_ = conn.Close()
+		return nil, fmt.Errorf("WebSocket %s: %w", path, err)
+	}
+	_ = resp.Body.Close()
+
+	if resp.StatusCode != http.StatusSwitchingProtocols {
+		_ = conn.Close()
+		return nil, fmt.Errorf("WebSocket %s: got status %d, want 101", path, resp.StatusCode)
+	}
+	return conn.(*net.TCPConn), nil
 }
 
 // request returns an error unless it gets a complete response with status 200.
@@ -129,7 +184,7 @@ var busyFunctions = []string{
 	"fasthttp.(*Server).serveConn",
 	"server.(*listener).unpark",
 	"server.(*listener).reject",
-	"proxy.(*Tunnel)",
+	"transport.(*Tunnel)",
 	"proxy.(*forwardCall)",
 }
 
@@ -148,8 +203,8 @@ func countGoroutines(functions ...string) int {
 }
 
 // checkBusyFunctions makes sure that a count of zero [busyFunctions] means something. It keeps a connection and a
-// request open, and fails unless it finds three of them in the stacks, as it would after a renaming. The other two
-// handle connections that this test cannot keep open.
+// request open, and fails unless it finds three of them in the stacks, as it would after a renaming.
+// [checkOpenWebSocketIsCounted] finds the fourth. The last one handles connections that this test cannot keep open.
 func checkBusyFunctions(t *testing.T, client mixedClient) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -171,7 +226,25 @@ func checkBusyFunctions(t *testing.T, client mixedClient) {
 	}
 }
 
-// After any kind of failed request, no goroutine, connection or in-flight request remains.
+// checkOpenWebSocketIsCounted makes sure that a count of zero WebSockets means something, both in the metrics and in
+// the stacks.
+func checkOpenWebSocketIsCounted(t *testing.T, client mixedClient, gateway *harness.Node) {
+	t.Helper()
+	conn, err := client.openWebSocket("/socket")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+
+	testutil.Eventually(t, "the metrics count one WebSocket", func() bool {
+		return gateway.Metrics().Sum("gateway_websockets_active") == 1
+	})
+	testutil.Eventually(t, "a goroutine handles the WebSocket", func() bool {
+		return countGoroutines("transport.(*Tunnel)") > 0
+	})
+}
+
+// After any kind of failed request, no goroutine, connection, WebSocket or in-flight request remains.
 func TestFaultsLeakNothing(t *testing.T) {
 	testutil.RequireDisconnectDetection(t)
 
@@ -193,8 +266,9 @@ func TestFaultsLeakNothing(t *testing.T) {
 	// The client may keep more idle connections than it has workers, so it reuses them.
 	client := mixedClient{addr: gateway.Addr, transport: &http.Transport{MaxIdleConnsPerHost: 32}}
 	checkBusyFunctions(t, client)
+	checkOpenWebSocketIsCounted(t, client, gateway)
 
-	// Sixteen clients share the requests, 2000 by default. One in twenty fails, in one of six ways.
+	// Sixteen clients share the requests, 2000 by default. One in twenty fails, in one of eight ways.
 	var next atomic.Int64
 	var workers sync.WaitGroup
 	for range 16 {
@@ -218,8 +292,10 @@ func TestFaultsLeakNothing(t *testing.T) {
 	testutil.Eventually(t, "the metrics count no request and no connection", func() bool {
 		m := gateway.Metrics()
 		return m.Sum("http_requests_in_flight") == 0 &&
-			m.Sum("gateway_connections_open") == 0 &&
-			m.Sum("gateway_websockets_active") == 0 // no request here is a WebSocket
+			m.Sum("gateway_connections_open") == 0
+	})
+	testutil.Eventually(t, "the metrics count no WebSocket", func() bool {
+		return gateway.Metrics().Sum("gateway_websockets_active") == 0
 	})
 }
 
