@@ -151,9 +151,11 @@ func TestGlobalRateLimitRevealsOnlyRetryAfter(t *testing.T) {
 		"Ratelimit":             absent,
 	})
 
-	isExact := node.Metrics().LateChecks() == 0        // on a busy machine, Redis may not have decided every request
-	if got := upstream.Count(); isExact && got != 20 { // the burst of the global limit
-		t.Errorf("the upstream received %d requests, want 20", got)
+	// On a busy machine, Redis may not have decided every request. Each late check can gain or lose one token.
+	const burst = 20
+	late := int(node.Metrics().LateChecks())
+	if got := upstream.Count(); got < burst-late || got > burst+late {
+		t.Errorf("the upstream received %d requests, want %d, give or take %d for late checks", got, burst, late)
 	}
 	if got := node.Get("/health").Status; got != 200 {
 		t.Errorf("/health returned status %d, want 200: it is not limited", got)

@@ -182,16 +182,9 @@ func checkOutage(t *testing.T, rateLimiter *testLimiter, fault outage, buckets .
 	fault.begin()
 	unknown := rateLimiter.waitForOutage(buckets...)
 	during := rateLimiter.allow(checks, buckets...)
-	failed := rateLimiter.Metrics().FailedCalls()
 
 	fault.end()
-	testutil.Eventually(t, "Redis decides again", func() bool {
-		// Remember how many calls had failed when the outage ended. A later failure excuses a missing charge below.
-		if m := rateLimiter.Metrics(); m.Sum("gateway_limiter_breaker_state") != 0 {
-			failed = m.FailedCalls()
-		}
-		return rateLimiter.Mode() == limiter.ModeRedis
-	})
+	testutil.Eventually(t, "Redis decides again", func() bool { return rateLimiter.Mode() == limiter.ModeRedis })
 	after, chargedAfter := rateLimiter.decide(checks, buckets...)
 
 	if before != checks || during != checks || after != checks {
@@ -199,15 +192,15 @@ func checkOutage(t *testing.T, rateLimiter *testLimiter, fault outage, buckets .
 			before, during, after, checks)
 	}
 
-	// Redis was charged for what was admitted without it. Less than one token is never charged, and a call that
-	// failed is not repeated.
+	// Redis was charged for what was admitted without it. Less than one token is never charged. If the call that
+	// reports the usage fails, the next one sends the limiter's whole debt as a lower bound.
 	charged += during + chargedAfter - 1
 	passed := before + unknown + during + after
 	for i, bucket := range buckets {
 		var got int
 		testutil.Eventually(t, "bucket "+bucketKey(bucket)+" was charged", func() bool {
 			got = bucket.Limit.Capacity - tokensLeft(t, fault.servers[i], bucket)
-			return got >= charged || rateLimiter.Metrics().FailedCalls() != failed
+			return got >= charged
 		})
 		if got > passed {
 			t.Errorf("bucket %s was charged %d times for %d requests", bucketKey(bucket), got, passed)

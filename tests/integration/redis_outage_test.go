@@ -39,7 +39,8 @@ func TestRateLimitSurvivesRedisOutage(t *testing.T) {
 // during and after the outage, while two clients keep another route busy. It checks that:
 //   - all 10 requests before the outage pass, and all on the busy route,
 //   - during the outage, at most the remaining 30 pass, and at least 20, which is only slack,
-//   - afterwards, at most 40 minus those of the outage pass, plus one for each node's rounding.
+//   - afterwards, at most 40 minus those of the outage pass, plus one for each node's rounding. If a call
+//     fails after the outage, only half of those must count.
 func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeoutMS int, fault outage) {
 	t.Helper()
 	const burst, load = 40, 150
@@ -100,10 +101,16 @@ routes:
 	harness.WaitForRedis(t, nodes...)
 	clients.Wait()
 
-	// Redis may have lost what was admitted before the outage, but it learns what was admitted during it, unless the
-	// call that says so fails. Each node forgives less than one token.
+	// Redis may have lost what was admitted before the outage, but it learns what was admitted during it. Each node
+	// forgives less than one token.
 	after := countAdmitted(t, nodes, "/limited", 2*burst)
-	if most := burst - during + len(nodes); after > most && failedCalls() == failedBefore {
+	most := burst - during + len(nodes)
+	if failedCalls() > failedBefore {
+		// If a node's report has failed, it sends its debt as a lower bound. Then the usage of the two nodes does not
+		// add up, but the larger one, which is at least half, still counts.
+		most += during / 2
+	}
+	if after > most {
 		t.Errorf("%d requests were admitted after the outage, want at most %d", after, most)
 	}
 	if got := upstream.CountPath("/limited"); got != before+during+after {
