@@ -79,12 +79,7 @@ func TestUpgradeAndBack(t *testing.T) {
 		t.Errorf("of %d requests, the upstream received %d, and %d got a 200. Failed: %v",
 			len(results), cluster.upstream.Count(), succeeded, results.Failed())
 	}
-	// The route /load has a strict quota named load, and the user has that name too.
-	var quota struct{ Used int }
-	cluster.nodes[0].AdminRequest("GET", "/limits/load?key=load", "").JSON(t, &quota)
-	if quota.Used != len(results) && !cluster.wasRedisLate() {
-		t.Errorf("the quota has counted %d of %d requests", quota.Used, len(results))
-	}
+	cluster.checkLoadIsCounted(len(results))
 
 	// Before a downgrade, the old program must tell the operator which newer keys to remove.
 	checkUnknownKeyIsNamed(t, oldProgram)
@@ -108,7 +103,8 @@ type upgradeCluster struct {
 	nodes    []*harness.Node
 	versions []string // of the nodes
 	steps    int      // calls of checkSharedState
-	late     bool     // see wasRedisLate
+
+	usage map[string]limitUsage // of /bucket and /quota, by path and user
 
 	upstream *harness.Upstream // receives the load
 	slow     *harness.Upstream // holds a request while its node stops
@@ -119,11 +115,18 @@ type upgradeCluster struct {
 	targets []string     // addresses that the load balancer uses
 }
 
+// limitUsage counts the responses that one user has got from one limit.
+type limitUsage struct {
+	admitted     int // with status 200
+	failedClosed int // see hasFailedClosed
+}
+
 // startUpgradeCluster starts three nodes of the old program, with Redis, upstreams and a load balancer.
 func startUpgradeCluster(t *testing.T, program string) *upgradeCluster {
 	t.Helper()
 	c := &upgradeCluster{
 		t:        t,
+		usage:    map[string]limitUsage{},
 		upstream: harness.StartUpstream(t),
 		slow:     harness.StartUpstream(t),
 		stopped:  harness.StartUpstream(t),
@@ -143,11 +146,11 @@ routes:
   - path: /bucket
     respond: {}
     auth_required: true
-    rate_limit: {key_by: user, rate: 1, per: day, burst: %[2]d}
+    rate_limit: {key_by: user, rate: 1, per: day, burst: %[2]d, on_redis_down: closed}
   - path: /quota
     respond: {}
     auth_required: true
-    rate_limit: {key_by: user, quota: %[2]d, per: day}
+    rate_limit: {key_by: user, quota: %[2]d, per: day, on_redis_down: closed}
   - path: /slow
     upstream: %[3]q
     timeout_ms: 60000
@@ -231,7 +234,6 @@ func (c *upgradeCluster) replace(i int, program, version string) {
 
 	others := slices.Delete(slices.Clone(c.nodes), i, i+1)
 	c.balance(others)
-	c.wasRedisLate() // the node's metrics are lost when it stops
 	c.stopDuringRequest(c.nodes[i])
 	harness.WaitForMembers(t, others)
 
@@ -326,36 +328,75 @@ func (c *upgradeCluster) checkSharedState(via *harness.Node) {
 
 	// Each step has a new user. user-1 has used the limits up in the first step.
 	for _, path := range []string{"/bucket", "/quota"} {
-		if got := c.admitted(path, "user-"+strconv.Itoa(c.steps)); got != smallLimit && !c.wasRedisLate() {
-			t.Errorf("with %q, %s admits %d requests of a new user, want %d", c.versions, path, got, smallLimit)
-		}
-		if got := c.admitted(path, "user-1"); got != 0 && !c.wasRedisLate() {
-			t.Errorf("with %q, %s admits %d requests of a user who has used the limit up", c.versions, path, got)
-		}
+		c.useUpLimit(path, "user-"+strconv.Itoa(c.steps))
+		c.useUpLimit(path, "user-1")
 	}
 }
 
-// wasRedisLate reports whether a call to Redis has ever timed out, because the machine has been too busy. The numbers
-// are not exact then. Errors from Redis do not count as late.
-func (c *upgradeCluster) wasRedisLate() bool {
-	for _, n := range c.nodes {
-		if !c.late && n.Metrics().Sum("gateway_limiter_redis_calls_total", `outcome="timeout"`) > 0 {
-			c.late = true
-			c.t.Log("a reply of Redis took more than a second, so the limits are not checked any more")
+// useUpLimit sends requests of a user to the nodes in turn, until each node says that the limit is used up. It checks
+// that the user has got exactly smallLimit requests in all steps together.
+//
+// On a busy machine, Redis can be later than the highest timeout. These limits then fail closed, so they never admit
+// more. But Redis may have charged such a request, and twice if it has run the call after a later one.
+func (c *upgradeCluster) useUpLimit(path, user string) {
+	t := c.t
+	t.Helper()
+	key := path + " of " + user
+	usage := c.usage[key]
+
+	hasRejected := map[*harness.Node]bool{}
+	testutil.Eventually(t, fmt.Sprintf("with %q, each node rejects %s", c.versions, key), func() bool {
+		for _, n := range c.nodes {
+			resp := n.Get(path, authorization(t, user, "valid")...)
+			switch {
+			case resp.Status == http.StatusOK:
+				usage.admitted++
+			case hasFailedClosed(path, resp):
+				usage.failedClosed++
+			case resp.Status == http.StatusTooManyRequests:
+				hasRejected[n] = true
+			default:
+				t.Fatalf("with %q, %s: got %d %s", c.versions, key, resp.Status, resp.Body)
+			}
 		}
+		return len(hasRejected) == len(c.nodes)
+	})
+	c.usage[key] = usage
+
+	if usage.admitted > smallLimit || usage.admitted < smallLimit-2*usage.failedClosed {
+		t.Errorf("with %q, %s has admitted %d requests, want %d; %d failed closed",
+			c.versions, key, usage.admitted, smallLimit, usage.failedClosed)
 	}
-	return c.late
 }
 
-// admitted sends as many requests to each node as the limit has, and returns how many all nodes admit.
-func (c *upgradeCluster) admitted(path, user string) (count int) {
-	c.t.Helper()
-	for i := range smallLimit * len(c.nodes) {
-		if c.nodes[i%len(c.nodes)].Get(path, authorization(c.t, user, "valid")...).Status == 200 {
-			count++
-		}
+// hasFailedClosed reports whether a limit has rejected a request for lack of a reply from Redis. The quota then
+// responds with a 503. The rate responds with a 429 and a wait of seconds, whereas its next token takes a day.
+func hasFailedClosed(path string, resp harness.Response) bool {
+	if path == "/quota" {
+		return resp.Status == http.StatusServiceUnavailable
 	}
-	return count
+
+	seconds, err := strconv.Atoi(resp.Header.Get("Retry-After"))
+	return resp.Status == http.StatusTooManyRequests && err == nil && seconds < 60
+}
+
+// checkLoadIsCounted checks that the quota of /load has counted exactly so many requests. A node corrects a call that
+// has timed out with its next one, so the count can take a moment.
+func (c *upgradeCluster) checkLoadIsCounted(want int) {
+	t := c.t
+	t.Helper()
+	var quota struct{ Used int }
+	defer func() { t.Logf("the quota has counted %d of %d requests", quota.Used, want) }()
+
+	testutil.Eventually(t, "the quota has counted each request once", func() bool {
+		// The quota is named load, and the user has that name too.
+		resp := c.nodes[0].AdminRequest("GET", "/limits/load?key=load", "")
+		if resp.Status != http.StatusOK {
+			return false // Redis is late
+		}
+		resp.JSON(t, &quota)
+		return quota.Used == want
+	})
 }
 
 // postToAdmin sends a POST request that must succeed to the admin port of a node.
