@@ -5,6 +5,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/gofiber/fiber/v3"
+
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 )
@@ -125,6 +128,29 @@ routes:
 				t.Errorf("the upstream got %q, want %q", got, test.wantQuery)
 			}
 		})
+	}
+}
+
+// An upstream may rely on middleware to check tokens. Middleware does not see a JWT in the query, so the upstream must
+// not get it either.
+func TestJWTInTheQueryIsDroppedOnARouteWithOnlyMiddleware(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	upstream.Handle(echoQuery)
+	node := nodetest.StartWithMiddleware(t, `
+jwt_query: jwt
+routes:
+  - {path: /middleware, upstream: "`+upstream.URL+`", middleware: [pass]}
+  - {path: /public, upstream: "`+upstream.URL+`"}`,
+		middleware.Handlers{"pass": func(c fiber.Ctx) error { return c.Next() }})
+
+	for _, test := range []struct{ target, wantQuery string }{
+		{"/middleware?a=1&jwt=a.b.c", "a=1"},
+		{"/public?a=1&jwt=a.b.c", "a=1&jwt=a.b.c"},
+	} {
+		if got := node.Get(test.target, "Accept", "text/event-stream").Body; got != test.wantQuery {
+			t.Errorf("%s: the upstream got %q, want %q", test.target, got, test.wantQuery)
+		}
 	}
 }
 
