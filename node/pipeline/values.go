@@ -116,7 +116,11 @@ func (req *request) RemoveRepeated(name reqvalue.Name) {
 
 	case reqvalue.Query:
 		value := req.readValue(name)
-		if others, count := reqvalue.WithoutParameter(req.Query, name.Field); count > 1 || value == "" {
+		others, count := reqvalue.WithoutParameter(req.Query, name.Field)
+
+		// Some servers find another value in the only pair: under another spelling, or before a semicolon.
+		readsDifferently := count == 1 && (value == "" || strings.Contains(value, ";"))
+		if count > 1 || readsDifferently {
 			req.Query = reqvalue.WithParameter(others, name.Field, value)
 		}
 
@@ -131,7 +135,7 @@ func (req *request) RemoveRepeated(name reqvalue.Name) {
 }
 
 // APIKeys implements [limits.Values].
-func (req *request) APIKeys() []byte { return req.credentials.encodeAPIKeys() }
+func (req *request) APIKeys() []byte { return req.credentials.encodeAPIKeys(req.Query) }
 
 // hashForwardedValues returns a hash of the request values, such as {user}, that the route's rewrite and header rules
 // send to the upstream. The response can depend on them, so the hash is part of the cache key. The values themselves

@@ -146,6 +146,12 @@ func TestKnownCredentialsDoNotHideFailedAttempts(t *testing.T) {
 	f("key in the query", func(t *testing.T, node *harness.Node, password string) {
 		node.Get("/slow?fails&k="+password, "Authorization", rightPassword)
 	})
+	f("second key in the query", func(t *testing.T, node *harness.Node, password string) {
+		node.Get("/slow?fails&k=same&k="+password, "Authorization", rightPassword)
+	})
+	f("key under another spelling", func(t *testing.T, node *harness.Node, password string) {
+		node.Get("/slow?fails&K="+password, "Authorization", rightPassword)
+	})
 	for _, header := range []string{"Cookie", "X-API-Key", "X-Client", "Authorization"} {
 		f(header, func(t *testing.T, node *harness.Node, password string) {
 			harness.RequestRaw(t, node.Addr, "GET /slow?fails HTTP/1.1\r\n"+

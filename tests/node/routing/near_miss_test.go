@@ -358,8 +358,10 @@ func TestRefusedSuffixSaysWhatToDo(t *testing.T) {
 // Anybody can send the headers of a preflight, and PHP runs a script whatever the method is.
 func TestPreflightForAGuardedPathRevealsOnlyCORS(t *testing.T) {
 	t.Parallel()
-	node, upstream := nodetest.Start(t, `routes:
-  - {path: /*, upstream: "${UPSTREAM}"}
+	node, upstream := nodetest.Start(t, `
+api_key_auth: {query: key}
+routes:
+  - {path: /*, upstream: "${UPSTREAM}", request_headers: {set: {X-Key: "{query:key}"}}}
   - {path: /admin/*, upstream: "${UPSTREAM}", methods: [GET, PUT], auth_required: true}
   - {path: /office/*, upstream: "${UPSTREAM}", methods: [GET, PUT], allow: [10.0.0.0/8]}
   - {path: /hidden/*, methods: [GET, PUT], respond: {status: 404}}
@@ -379,7 +381,7 @@ func TestPreflightForAGuardedPathRevealsOnlyCORS(t *testing.T) {
 	}
 
 	// The open route forwards the preflight without its query and credentials, and returns only the CORS headers.
-	got := preflight("PUT", "/admin/x?delete=1", "")
+	got := preflight("PUT", "/admin/x?delete=1&key=password", "")
 	if got.Status != 200 || got.Header.Get("Access-Control-Allow-Origin") != "https://app.example" {
 		t.Errorf("got %d and %v, want the CORS headers of the upstream", got.Status, got.Header)
 	}

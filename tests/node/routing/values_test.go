@@ -177,6 +177,27 @@ routes:
 	expect(200, "/host", "Host: b")
 }
 
+// Older libraries split a query at semicolons too. A client must not get a new bucket for the same value that way.
+func TestUpstreamReadsTheParameterThatALimitCounts(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `
+api_key_auth: {query: key}
+routes:
+  - {path: /one, upstream: "${UPSTREAM}", rate_limit: {key_by: "query:t", rate: 1, per: day}}
+  - path: /two
+    upstream: "${UPSTREAM}"
+    rate_limit: [{key_by: "query:t", rate: 100, per: day}, {key_by: "query:key", rate: 1, per: day}]`)
+
+	// The limit counts the whole text, so the upstream must read it as one value.
+	if got, want := nodetest.Received(t, node.Get("/one?t=a;x=1")).URI, "/one?t=a%3Bx%3D1"; got != want {
+		t.Errorf("the upstream got %s, want %s", got, want)
+	}
+
+	// The first limit removes "key=2;t=b" as a second value of t. The second limit must count the key that is left.
+	node.Get("/two?t=a&key=1").CheckStatus(t, "the first request", 200)
+	node.Get("/two?key=2;t=b&t=a&key=1").CheckStatus(t, "the second request", 429)
+}
+
 // A key selects the same upstream, whether it comes from the query or from a claim.
 func TestHashByRequestValues(t *testing.T) {
 	t.Parallel()
