@@ -73,8 +73,8 @@ func TestCrowdCannotExhaustTheNode(t *testing.T) {
 			}
 
 			// No timeout expires, so a request that had to wait for the crowd would get no response at all.
-			checkUsualCPUTime(node, idleNode, "/plain/", 503)
-			checkUsualCPUTime(node, idleNode, "/other/", 200)
+			checkUsualSpeed(node, idleNode, "/plain/", 503)
+			checkUsualSpeed(node, idleNode, "/other/", 200)
 
 			// When clients leave, their upstream is served again.
 			for _, stream := range streams[:200] {
@@ -85,7 +85,7 @@ func TestCrowdCannotExhaustTheNode(t *testing.T) {
 				status, err := client.exchange(request{target: "/plain/"})
 				return err == nil && status == 200
 			})
-			checkUsualCPUTime(node, idleNode, "/plain/", 200)
+			checkUsualSpeed(node, idleNode, "/plain/", 200)
 
 			t.Logf("%d MiB resident at most", node.peakBytes()>>20)
 		})
@@ -100,9 +100,10 @@ func startNodeOnOneCore(t *testing.T, p protocol, routes string) *node {
 	return node
 }
 
-// checkUsualCPUTime sends small requests to a full node, which must all get the wanted status. They may take twice the
-// CPU time that an idle node needs to forward them. The two nodes take turns, so a busy machine affects both alike.
-func checkUsualCPUTime(full, idle *node, target string, wantStatus int) {
+// checkUsualSpeed sends small requests to a full node, which must all get the wanted status. They may take twice the
+// CPU time that an idle node needs to forward them, and none may stall for a second. The two nodes take turns, so a
+// busy machine affects both alike.
+func checkUsualSpeed(full, idle *node, target string, wantStatus int) {
 	t := full.t
 	t.Helper()
 	const requests = 20_000 // enough that a single garbage collection does not decide the result
@@ -112,9 +113,20 @@ func checkUsualCPUTime(full, idle *node, target string, wantStatus int) {
 	fullBefore := full.cpuTime()
 	idleBefore := idle.cpuTime()
 
+	var longestWait, longestUsualWait time.Duration
 	for range requests {
+		start := time.Now()
 		checkStatus(t, fullClient, wantStatus, request{target: target})
+		longestWait = max(longestWait, time.Since(start))
+
+		start = time.Now()
 		checkStatus(t, idleClient, 200, request{target: target})
+		longestUsualWait = max(longestUsualWait, time.Since(start))
+	}
+
+	// The idle node's longest wait shows how long the machine pauses a process. That is a few ms on a quiet one.
+	if allowed := time.Second + 10*longestUsualWait; longestWait > allowed {
+		t.Errorf("%s: a %d has taken %s, want at most %s", target, wantStatus, longestWait, allowed)
 	}
 
 	used := (full.cpuTime() - fullBefore) / requests
