@@ -119,7 +119,7 @@ services:
     build:
       <<: *build
       target: without-config
-      args: {GOPROXY: "${GOPROXY:-}", VERSION: "${GATEWAY_VERSION:-dev}"}
+      args: {GOPROXY: "${GOPROXY:-}", VERSION: "${GATEWAY_VERSION:-1.0.0-rc.1}"}
     expose: ["8080"]
     # The services find each other by aliases such as this one. If you add the network of another project, Docker may
     # answer `gateway`, `redis` and `jaeger` with the containers of that project.

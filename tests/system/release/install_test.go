@@ -69,6 +69,9 @@ func TestVersionsAgree(t *testing.T) {
 	const inGuides = `(?:gateway[-:]|@v|/v|VERSION=)(\d+\.\d+\.\d+(?:-rc\.\d+)?)`
 	for file, pattern := range map[string]string{
 		"Makefile":                   `(?m)^VERSION .* echo ([^)]+)\)`,
+		"README.md":                  `This is (\d\S*\d)`,
+		"docker-compose.yml":         `GATEWAY_VERSION:-([^}]+)`,
+		"docs/start/install.md":      `This is (\d\S*\d)`,
 		"deploy/helm/Chart.yaml":     `(?m)^(?:version|appVersion): (.+)`,
 		"deploy/RELEASING.md":        inGuides,
 		"docs/operate/kubernetes.md": inGuides,
