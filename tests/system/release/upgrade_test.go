@@ -346,7 +346,12 @@ func (c *upgradeCluster) useUpLimit(path, user string) {
 
 	hasRejected := map[*harness.Node]bool{}
 	testutil.Eventually(t, fmt.Sprintf("with %q, each node rejects %s", c.versions, key), func() bool {
-		for _, n := range c.nodes {
+		for i := range (smallLimit + 1) * len(c.nodes) { // enough even if each node had a limit of its own
+			n := c.nodes[i%len(c.nodes)]
+			if hasRejected[n] {
+				continue
+			}
+
 			resp := n.Get(path, authorization(t, user, "valid")...)
 			switch {
 			case resp.Status == http.StatusOK:
@@ -369,11 +374,11 @@ func (c *upgradeCluster) useUpLimit(path, user string) {
 	}
 }
 
-// hasFailedClosed reports whether a limit has rejected a request for lack of a reply from Redis. The quota then
-// responds with a 503. The rate responds with a 429 and a wait of seconds, whereas its next token takes a day.
+// hasFailedClosed reports whether a limit has rejected a request for lack of a reply from Redis. The quota has an error
+// code for that. The rate only asks for a wait of seconds, whereas its next token takes a day.
 func hasFailedClosed(path string, resp harness.Response) bool {
 	if path == "/quota" {
-		return resp.Status == http.StatusServiceUnavailable
+		return strings.Contains(resp.Body, `"quota-unavailable"`)
 	}
 
 	seconds, err := strconv.Atoi(resp.Header.Get("Retry-After"))
