@@ -117,6 +117,22 @@ func WithoutParameter(query, name string) (rest string, removed int) {
 	return WithPair("", strings.Join(kept, "&")), len(pairs) - len(kept)
 }
 
+// EscapeSemicolons escapes the semicolons in each pair that some server may read as the named parameter. Then no server
+// ends the value at one of them.
+func EscapeSemicolons(query, name string) string {
+	if !strings.Contains(query, ";") {
+		return query
+	}
+
+	pairs := strings.Split(strings.TrimPrefix(query, "?"), "&")
+	for i, pair := range pairs {
+		if HasParameter("?"+pair, name) {
+			pairs[i] = strings.ReplaceAll(pair, ";", "%3B")
+		}
+	}
+	return "?" + strings.Join(pairs, "&")
+}
+
 // HasParameter reports whether some server may find the named parameter in a query; see [Readings].
 func HasParameter(query, name string) bool {
 	for range Readings(query, name) {

@@ -33,7 +33,7 @@ routes: [{path: /, auth_required: true, respond: {}}]`)
 	reader.begin(header, pipeline.Snapshot(), "")
 
 	// The measurement means something only if read finds all three.
-	got, err := reader.read(route, "")
+	got, err := reader.read(route)
 	hasAll := string(got.Authorization) == "Bearer x.y.z" &&
 		string(got.APIKey) == "the-key" &&
 		string(got.Cookie) == "token"
@@ -42,8 +42,8 @@ routes: [{path: /, auth_required: true, respond: {}}]`)
 	}
 
 	readAll := func() {
-		query := reader.begin(header, pipeline.Snapshot(), "?a=1&b=2")
-		_, _ = reader.read(route, query)
+		reader.begin(header, pipeline.Snapshot(), "?a=1&b=2")
+		_, _ = reader.read(route)
 	}
 	if n := testing.AllocsPerRun(100, readAll); n > 0 {
 		t.Errorf("got %g allocations, want none", n)

@@ -116,13 +116,10 @@ func (req *request) RemoveRepeated(name reqvalue.Name) {
 
 	case reqvalue.Query:
 		value := req.readValue(name)
-		others, count := reqvalue.WithoutParameter(req.Query, name.Field)
-
-		// Some servers find another value in the only pair: under another spelling, or before a semicolon.
-		readsDifferently := count == 1 && (value == "" || strings.Contains(value, ";"))
-		if count > 1 || readsDifferently {
+		if others, count := reqvalue.WithoutParameter(req.Query, name.Field); count > 1 || value == "" {
 			req.Query = reqvalue.WithParameter(others, name.Field, value)
 		}
+		req.Query = reqvalue.EscapeSemicolons(req.Query, name.Field)
 
 	case reqvalue.Cookie:
 		if value, count := firstCookie(h, name.Field); count > 1 {

@@ -214,3 +214,33 @@ func TestAPIKeysAreCredentials(t *testing.T) {
 	f("in the query", "k="+keyOfAnn+"&")
 	f("in a header", "", "X-Client", keyOfAnn)
 }
+
+// Wherever the right key is accepted, a wrong one must count as a failed login. Otherwise, keys could be tried there
+// without a lockout.
+func TestWrongKeyInTheQueryIsAFailedLogin(t *testing.T) {
+	t.Parallel()
+	for _, target := range []string{
+		"/shop?k=wrong",
+		"/shop?K=wrong",
+		"/shop?k=&k=wrong",
+		"/shop?a=1;k=wrong",
+		"/openapi.json?api=shop&k=wrong",
+	} {
+		t.Run(testutil.CaseName(target), func(t *testing.T) {
+			t.Parallel()
+			node, _ := nodetest.Start(t, `
+api_key_auth: {query: k}
+api_keys: [{name: ann, hash: "`+nodetest.KeyHash(keyOfAnn)+`"}]
+routes:
+  - name: shop
+    path: /shop
+    upstream: "${UPSTREAM}"
+    openapi: /openapi.json
+    auth_required: true
+    rate_limit: {key_by: ip, rate: 1, per: day, cost_from: "status:401"}`)
+
+			node.Get(target).CheckStatus(t, "the first attempt", 401)
+			node.Get(target+"-again").CheckStatus(t, "the second attempt", 429)
+		})
+	}
+}

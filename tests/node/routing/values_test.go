@@ -188,9 +188,14 @@ routes:
     upstream: "${UPSTREAM}"
     rate_limit: [{key_by: "query:t", rate: 100, per: day}, {key_by: "query:key", rate: 1, per: day}]`)
 
-	// The limit counts the whole text, so the upstream must read it as one value.
-	if got, want := nodetest.Received(t, node.Get("/one?t=a;x=1")).URI, "/one?t=a%3Bx%3D1"; got != want {
-		t.Errorf("the upstream got %s, want %s", got, want)
+	// The limit counts the whole text, so the upstream must read it as one value. All else stays, for signed URLs.
+	for target, want := range map[string]string{
+		"/one?t=a;x=1&z=1":         "/one?t=a%3Bx=1&z=1",
+		"/one?t=a%3Bb%20c&z=1;y=2": "/one?t=a%3Bb%20c&z=1;y=2",
+	} {
+		if got := nodetest.Received(t, node.Get(target)).URI; got != want {
+			t.Errorf("for %s, the upstream got %s, want %s", target, got, want)
+		}
 	}
 
 	// The first limit removes "key=2;t=b" as a second value of t. The second limit must count the key that is left.
