@@ -208,12 +208,12 @@ routes:
 	})
 	testutil.Eventually(t, "the first node reports the port", func() bool { return problemsOf(nodes[0]) != "" })
 
-	// waitWhileDegraded waits until the first node has logged an event, and fails as soon as its status has no problem.
-	// The log shows each phase, however short it is.
-	waitWhileDegraded := func(event string, times int) {
+	// waitWhileDegraded waits for a phase, and fails as soon as the first node's status has no problem. The logs show
+	// each phase, however short it is.
+	waitWhileDegraded := func(phase string, isLogged func() bool) {
 		t.Helper()
-		testutil.Eventually(t, fmt.Sprintf("the first node has logged %q %d times", event, times), func() bool {
-			hasHappened := strings.Count(nodes[0].Log.String(), `"message":"`+event+`"`) >= times
+		testutil.Eventually(t, phase, func() bool {
+			hasHappened := isLogged()
 
 			var view struct{ Problems []any }
 			nodes[0].AdminRequest("GET", "/cluster", "").JSON(t, &view)
@@ -223,6 +223,15 @@ routes:
 			return hasHappened
 		})
 	}
-	waitWhileDegraded("node lost", 1)
-	waitWhileDegraded("node joined", 3) // the second node, the third one, and the third one again
+	waitWhileDegraded("the first node drops the third", func() bool { return nodes[0].Log.Line("node lost") != "" })
+
+	// The third node hears of that in a push/pull, of which the first can take 30 s. If one of its own probes is late
+	// before then, it drops the others instead, and needs up to 15 s more to join them.
+	waitWhileDegraded("the third node notices", func() bool {
+		return nodes[2].Log.Line("Refuting") != "" || nodes[2].Log.Line("node lost") != ""
+	})
+	waitWhileDegraded("the third node rejoins", func() bool {
+		const joins = 3 // the second node, the third one, and the third one again
+		return strings.Count(nodes[0].Log.String(), `"message":"node joined"`) >= joins
+	})
 }
