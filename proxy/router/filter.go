@@ -137,8 +137,8 @@ func (p pattern) tiesWith(other pattern) bool {
 		}
 
 		// Any other pair has a fixed order. For example, a literal wins against a*, and a* wins against :id.
-		bothHaveTextAroundStar := ours.filter.length() > 0 && theirs.filter.length() > 0
-		return bothHaveTextAroundStar && ours.filter.length() == theirs.filter.length()
+		bothHaveTextAroundStar := ours.length() > 0 && theirs.length() > 0
+		return bothHaveTextAroundStar && ours.length() == theirs.length()
 	}
 	return false
 }
