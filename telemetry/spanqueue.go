@@ -24,15 +24,26 @@ const (
 type destination struct {
 	sdktrace.SpanExporter
 
-	config TraceConfig
+	config    TraceConfig
+	isStopped atomic.Bool
 }
 
 func (d *destination) equals(other *destination) bool {
 	return d.config.Endpoint == other.config.Endpoint && maps.Equal(d.config.Headers, other.config.Headers)
 }
 
+// ExportSpans implements [sdktrace.SpanExporter]. A stopped OTLP exporter cancels an export only after it has begun,
+// and so would open a connection for each remaining batch, which nothing closes.
+func (d *destination) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
+	if d.isStopped.Load() {
+		return context.Canceled
+	}
+	return d.SpanExporter.ExportSpans(ctx, spans)
+}
+
 // stop cancels the running export, and all later ones.
 func (d *destination) stop() {
+	d.isStopped.Store(true)
 	_ = d.Shutdown(context.Background()) // fails only if the context is done
 }
 

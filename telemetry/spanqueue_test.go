@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/rs/zerolog"
+	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 	"go.uber.org/goleak"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
@@ -76,6 +77,19 @@ func TestSlowCollector(t *testing.T) {
 	}
 	tracing.traceRequests(1)
 	expectDroppedSpans(t, tracing, maxBatchSpans+2*maxQueuedSpans+1)
+}
+
+func TestStoppedDestinationExportsNothing(t *testing.T) {
+	t.Parallel()
+	exporter := tracetest.NewInMemoryExporter() // it also accepts spans after its shutdown
+	stopped := &destination{SpanExporter: exporter}
+	stopped.stop()
+
+	err := stopped.ExportSpans(t.Context(), tracetest.SpanStubs{{Name: "late"}}.Snapshots())
+
+	if got := len(exporter.GetSpans()); err == nil || got != 0 {
+		t.Errorf("got %d exported spans and the error %v, want none and an error", got, err)
+	}
 }
 
 // However a collector fails, only spans are lost, and each lost span is counted.
