@@ -20,6 +20,7 @@ import (
 type demoOptions struct {
 	adminToken    string
 	hasVisitors   bool     // the demo sends requests of its own
+	hasCustomers  bool     // customers search at the start, so that there is usage to report
 	configChanges []string // pairs of old and new text to replace in the shipped configuration
 }
 
@@ -50,6 +51,10 @@ func startDemo(t *testing.T, options demoOptions) *demoSession {
 
 	// On a busy machine Redis may take longer than 50 ms.
 	changes := append([]string{"timeout_ms: 50 ", "timeout_ms: 1000 "}, options.configChanges...)
+	if !options.hasCustomers {
+		// Without their route, the customers give up at once. Their 370 requests are most of the work of a start.
+		changes = append(changes, searchPath, "/api/unused")
+	}
 	d.write(d.config, harness.QuotasAtNoon(strings.NewReplacer(changes...).Replace(d.read("config.yaml"))))
 
 	// Each flag names the first port of a range: three for the nodes' ports of each kind, and five for the upstreams.

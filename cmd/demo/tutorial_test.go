@@ -26,7 +26,10 @@ func TestTutorial(t *testing.T) {
 	requireCurl(t)
 
 	// The breaker stays open however long the commands take.
-	session := startDemo(t, demoOptions{configChanges: []string{"open_ms: 5000", "open_ms: 3600000"}})
+	session := startDemo(t, demoOptions{
+		hasCustomers:  true,
+		configChanges: []string{"open_ms: 5000", "open_ms: 3600000"},
+	})
 
 	allNodes := []string{"200 by node 1", "200 by node 2", "200 by node 3"}
 	breakerOpen := []string{`503 in \d`, `"code":"circuit-open"`, `Retry-After: \d`}
