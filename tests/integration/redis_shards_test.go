@@ -3,6 +3,8 @@ package integration
 import (
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
@@ -60,8 +62,10 @@ func TestLimitsAreExactWithHiddenShards(t *testing.T) {
 // waitForProbes waits until so many nodes have written their probe counter, and so have checked the server.
 func waitForProbes(t *testing.T, redis *harness.Redis, nodes int) {
 	t.Helper()
+	isNonce := func(key string) bool { return strings.HasSuffix(key, "probes:nonce") } // which all nodes share
 	testutil.Eventually(t, "each node has sent a probe", func() bool {
-		return len(redis.Client.Keys(t.Context(), "*probes:*").Val()) == nodes
+		keys := redis.Client.Keys(t.Context(), "*probes:*").Val()
+		return len(slices.DeleteFunc(keys, isNonce)) == nodes
 	})
 }
 
