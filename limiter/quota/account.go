@@ -25,17 +25,32 @@ func (c *counter) CommitCost(r *limiter.Reservation, cost int, isKnown bool) (ch
 	}
 
 	s := c.set
+	if report := s.commitCost(c, r, charged, isKnown); report != nil {
+		s.enqueue(report)
+	}
+	return charged
+}
+
+// commitCost replaces a reservation with what the request is charged. If Redis must learn of that at once, it returns
+// the report that tells Redis.
+func (s *Set) commitCost(c *counter, r *limiter.Reservation, charged int, isKnown bool) (report *call) {
 	v := s.view()
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	counter := s.settleLocked(c, r, charged, v)
+	c = s.settleLocked(c, r, charged, v)
 	if isKnown {
 		// One huge stream must not make the next dozens of requests reserve the whole quota.
-		counter.averageCost = limiter.AddToAverage(counter.averageCost, min(charged, r.Limit.Capacity))
+		c.averageCost = limiter.AddToAverage(c.averageCost, min(charged, r.Limit.Capacity))
 	}
-	return charged
+
+	// If the real cost waited for the next sync, a crash would bill a second of finished requests at their estimates.
+	isUrgent := r.Limit.IsStrict() && c.unreported != 0
+	if isUrgent && !v.Local {
+		return startReport(v, c)
+	}
+	return nil
 }
 
 // Refund implements [limiter.Account].

@@ -317,3 +317,44 @@ func TestLateStreamIsChargedInFullWithoutRedis(t *testing.T) {
 		}
 	})
 }
+
+// A strict quota reports the real cost of a request when that ends, so that a crash before the next sync loses nothing.
+func TestStrictQuotaReportsARealCostAtOnce(t *testing.T) {
+	t.Parallel()
+	const estimate = 100
+
+	tests := []struct {
+		name     string
+		isStrict bool
+		realCost int
+
+		wantInRedis, wantScripts int
+	}{
+		{name: "above the estimate", isStrict: true, realCost: 250, wantInRedis: 250, wantScripts: 1},
+		{name: "below the estimate", isStrict: true, realCost: 40, wantInRedis: 40, wantScripts: 1},
+		{name: "equal to the estimate", isStrict: true, realCost: estimate, wantInRedis: estimate, wantScripts: 0},
+		{name: "not strict", isStrict: false, realCost: 250, wantInRedis: estimate, wantScripts: 0},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				redis := fakeredis.New(t)
+				node := startManualNode(t, redis) // never syncs
+				limit := monthly(limiter.Limit{Capacity: 1000, CostFrom: "bytes", Strict: test.isStrict})
+				ann := limiter.Bucket{Key: "ann", Cost: estimate, Limit: limit}
+				request := reserve(t, node, ann)
+				scriptsBefore := redis.Scripts()
+
+				request.commitCost(test.realCost)
+				synctest.Wait()
+
+				if got := redis.Scripts() - scriptsBefore; got != test.wantScripts {
+					t.Errorf("the real cost took %d scripts, want %d", got, test.wantScripts)
+				}
+				if got := usedInRedis(t, redis, ann); got != test.wantInRedis {
+					t.Errorf("Redis has %d tokens, want %d", got, test.wantInRedis)
+				}
+			})
+		})
+	}
+}

@@ -151,8 +151,8 @@ func delayBy(d time.Duration) fakeredis.Fault {
 func breakConnection([]byte) (transmitted []byte, open bool) { return nil, false }
 
 // beginOutage opens the circuit breakers of the nodes, as failed calls do, so that they decide locally. endOutage
-// returns them to Redis, and reports what they have admitted meanwhile. During an outage, the nodes together admit
-// about 5 % of a quota.
+// returns them to Redis, and reports what they have admitted meanwhile. During an outage, each node admits its share
+// of what was left.
 func beginOutage(nodes ...*Set) (endOutage func()) {
 	for _, node := range nodes {
 		for range redisclient.FailuresToOpen {

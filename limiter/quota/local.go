@@ -1,19 +1,13 @@
 package quota
 
 import (
-	"cmp"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
-const (
-	// percentWithoutRedis is how much of a quota all nodes together admit at the start of a Redis outage. It is small,
-	// because a node cannot know whether the caller has used up the quota on other nodes.
-	percentWithoutRedis = 5
-	// unconfirmedRetry is the retry delay when a quota may have tokens left that only Redis can confirm.
-	unconfirmedRetry = 5 * time.Second
-)
+// unconfirmedRetry is the retry delay when a quota may have tokens left that only Redis can confirm.
+const unconfirmedRetry = 5 * time.Second
 
 // decideLocallyLocked decides a request without Redis. If it admits the request, the next call reports it.
 func (s *Set) decideLocallyLocked(c *call, v view) {
@@ -61,7 +55,7 @@ func (it *item) decideLocally(v view) {
 		it.result.Unconfirmed = mayFit
 
 	default:
-		share := counter.share(limit, it.cost, v)
+		share := counter.share(limit, it.cost, v.Members)
 		if it.cost <= share {
 			it.setResult(true, share-it.cost)
 		} else {
@@ -75,34 +69,19 @@ func (it *item) decideLocally(v view) {
 	}
 }
 
-// share returns how many more tokens this node may admit without Redis. It also records that the outage has begun.
+// share returns how many more tokens this node may admit without Redis, for requests of this cost. The result can be
+// negative.
 //
-// However recent the last reply is, the caller may have used up the quota on other nodes since. So the cluster gets
-// only a small allowance beyond that reply, plus what the quota allows on average for the duration of the outage.
-//
-// Repeated outages do not add up to more than the quota. The allowance is counted from the last reply, so a node gets a
-// new one only with a new reply, which also shows whether the quota is used up.
-func (c *counter) share(limit *limiter.Limit, cost int, v view) int {
-	// A small quota still allows one request on each node.
-	oneRequestEach := min(cost, limit.Capacity) * v.Members
-	ceiling := max(limit.Capacity, oneRequestEach)
+// The node cannot see what the others admit, so it takes an equal part of what was left in its last reply. Without a
+// reply, that is the whole quota. A share is renewed only by a new reply, which includes the usage of the old share.
+// So any number of outages add at most one share for each node to the quota. DESIGN.md has the proof.
+func (c *counter) share(limit *limiter.Limit, cost, nodes int) int {
+	left := limit.Capacity - c.confirmed()
 
-	if v.hasRedis {
-		c.outageStart = cmp.Or(c.outageStart, v.outageStart)
-		partOfWindow := float64(v.now.sub(c.outageStart)) / float64(longestWindow(limit))
+	// If too little is left to divide, each node admits one request. Otherwise no node would admit the last ones.
+	share := min(max(left/nodes, cost), left)
 
-		atStart := max(limit.Capacity*percentWithoutRedis/100, oneRequestEach)
-		sinceStart := int(float64(limit.Capacity) * partOfWindow)
-		ceiling = min(ceiling, c.confirmed()+atStart+sinceStart)
-	}
-
-	return c.shareUpTo(ceiling, v.Members)
-}
-
-// shareUpTo returns how many more tokens each of the nodes may admit, so that together they stay within a ceiling. This
-// node cannot see what the others admit, and assumes that they do the same.
-func (c *counter) shareUpTo(ceiling, nodes int) int {
 	// A refund that was sent frees no tokens here even without a reply, because other nodes may have taken them.
-	own := c.reporting + c.unreported + c.failedRefund
-	return (ceiling - c.confirmed() - nodes*own) / nodes
+	used := c.reporting + c.unreported + c.failedRefund
+	return share - used
 }

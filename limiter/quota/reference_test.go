@@ -12,7 +12,7 @@ import (
 )
 
 // referenceQuota is a model of one caller's quota on three nodes, by the rules in DESIGN.md. It uses no code and no
-// constant of the package. It has no refunds, and its outages are too short for a share to grow.
+// constant of the package. It has no refunds.
 type referenceQuota struct {
 	size     int // in tokens, as all amounts
 	isStrict bool
@@ -33,12 +33,11 @@ func (q *referenceQuota) admit(i, cost int) bool {
 	node := &q.nodes[i]
 	left := q.size - node.seen
 	replyAge := time.Since(node.repliedAt)
-	onAllNodes := len(q.nodes) * (node.unreported + cost) // if the others admit as much without a call
 
-	// Without Redis, the nodes share 5 % of the quota. That is at least one request each, and at most what was left.
+	// Without Redis, a node admits its part of what was left, or one request if that is more.
 	if node.isInOutage {
-		allowance := max(q.size*5/100, len(q.nodes)*cost)
-		if onAllNodes > min(allowance, left) {
+		share := max(left/len(q.nodes), cost)
+		if node.unreported+cost > min(share, left) {
 			return false
 		}
 		node.unreported += cost
@@ -51,6 +50,7 @@ func (q *referenceQuota) admit(i, cost int) bool {
 	}
 
 	// With write-behind, the nodes share 1/64 of what was left.
+	onAllNodes := len(q.nodes) * (node.unreported + cost) // if the others admit as much without a call
 	if !q.isStrict && replyAge < 20*time.Second && onAllNodes <= left/64 {
 		node.unreported += cost
 		return true
@@ -147,7 +147,7 @@ func TestQuotaMatchesReference(t *testing.T) {
 				if got := usedInRedis(t, redis, limiter.Bucket{Key: "ann", Limit: limit}); got != reference.inRedis {
 					t.Errorf("Redis has counted %d of a quota of %d, want %d", got, quota, reference.inRedis)
 				}
-				// The upper bound is only slack, because a node cannot know what the others admit during a fault.
+				// TestOutagesAddAtMostOneShareForEachNode tests the upper bound more closely.
 				if used < quota || used > 2*quota {
 					t.Errorf("used %d, want %d to %d", used, quota, 2*quota)
 				}
