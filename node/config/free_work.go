@@ -11,36 +11,27 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// avoidedQuotaWarnings warns of near misses of a route with a quota that reach its upstream without being counted.
-// A quota is no guard, or an honest POST /items beside a metered GET /items would be refused.
+// avoidedQuotaWarnings warns of methods that miss a route with a quota, and reach its upstream without being counted.
+// A quota guards only the spellings of its paths; see [RouteRules.AvoidsGuardByPath].
 func (c *Config) avoidedQuotaWarnings() (warnings []string) {
 	lenient := sync.OnceValue(func() *router.LenientRouter { return router.NewLenient(c.Matches()) })
-	reported := map[string]bool{}
 
-	// warnIfFree changes the method or path of a request, and reports whether the result avoids its route's quota.
-	warnIfFree := func(request sampleRequest, method, suffix, advice string) bool {
+	// findFreeRoute returns the route through which a request with another method avoids its own route's quota.
+	findFreeRoute := func(request sampleRequest, method string) (j int, isFound bool) {
 		i := request.route
-		path := request.path + suffix
-		j, err := c.router.Match(method, request.host, path)
+		j, err := c.router.Match(method, request.host, request.path)
 		if err != nil || c.isMetered(j) || !c.Routes[j].sharesUpstream(&c.Routes[i]) || c.isGuardedFrom(i, j) {
-			return false
+			return 0, false
 		}
 
-		isNearMiss := false
-		_ = lenient().CheckAsWritten(method, request.host, path, func(miss router.NearMiss) error {
-			isNearMiss = isNearMiss || (miss.Route == i && miss.By != router.BySpelling)
+		_ = lenient().CheckAsWritten(method, request.host, request.path, func(miss router.NearMiss) error {
+			isFound = isFound || (miss.Route == i && miss.By == router.ByMethod)
 			return nil
 		})
-
-		if isNearMiss && !reported[advice] {
-			reported[advice] = true
-			warnings = append(warnings, fmt.Sprintf("routes[%d] has a quota, but %s %s%s reaches the same upstream "+
-				"through routes[%d], where no quota counts it. %s",
-				i, method, c.source.AsWritten(request.pattern), suffix, j, advice))
-		}
-		return isNearMiss
+		return j, isFound
 	}
 
+	reported := map[string]bool{}
 	for request := range c.sampleRequests() {
 		i := request.route
 		if !slices.ContainsFunc(c.Routes[i].RateLimits, isMeter) {
@@ -48,15 +39,20 @@ func (c *Config) avoidedQuotaWarnings() (warnings []string) {
 		}
 		pattern := c.source.AsWritten(request.pattern)
 
-		warnIfFree(request, request.method, "/x", fmt.Sprintf("If the upstream serves that like %s, add %[1]s/* "+
-			"to routes[%d].path. Otherwise, write a route for %[1]s/*.", pattern, i))
-
 		for _, method := range c.methodsServedLikeGET(request) {
+			j, isFound := findFreeRoute(request, method)
+			if !isFound {
+				continue
+			}
+
 			advice := fmt.Sprintf("If the upstream ignores the method, delete routes[%d].methods. "+
 				"Otherwise, write a route for %s with methods: [%s].", i, pattern, method)
-			if warnIfFree(request, method, "", advice) {
-				break
+			if !reported[advice] {
+				reported[advice] = true
+				warnings = append(warnings, fmt.Sprintf("routes[%d] has a quota, but %s %s reaches the same upstream "+
+					"through routes[%d], where no quota counts it. %s", i, method, pattern, j, advice))
 			}
+			break
 		}
 	}
 	return warnings

@@ -22,6 +22,7 @@ type RouteRules struct {
 	route    *Route
 	access   map[string]any // the access rules that another route must repeat exactly
 	limits   []limitAt      // all limits except the limits under plans
+	quotas   []limitAt      // the quotas among them, except shadow ones
 	hasPlans bool           // there are limits under plans, and they apply
 	settings map[string]any // the values of all keys that are set and not harmless; see [isHarmlessKey]
 }
@@ -60,10 +61,14 @@ func (c *Config) RulesOf(i int, middlewareSettings []any) *RouteRules {
 	}
 	maps.Copy(settings, access) // these forms are quicker to compare
 
+	limits := c.commonLimits(i)
+	isNoQuota := func(l limitAt) bool { return !isMeter(*l.config) }
+
 	return &RouteRules{
 		route:    r,
 		access:   access,
-		limits:   c.commonLimits(i),
+		limits:   limits,
+		quotas:   slices.DeleteFunc(slices.Clone(limits), isNoQuota),
 		hasPlans: r.Plans && len(c.limitsOfPlans()) > 0,
 		settings: settings,
 	}
@@ -121,10 +126,32 @@ func (r *RouteRules) AvoidsGuard(guard *RouteRules) bool {
 	return lacksRules && r.route.sharesUpstream(guard.route)
 }
 
+// AvoidsGuardByPath is like [RouteRules.AvoidsGuard], for a request whose path only just misses guard. Then a quota of
+// guard counts too. It does not guard other methods, or POST /items beside a metered GET /items would be refused.
+func (r *RouteRules) AvoidsGuardByPath(guard *RouteRules) bool {
+	isAvoided := func(quota limitAt) bool { return !r.charges(quota) }
+	avoidsQuota := slices.ContainsFunc(guard.quotas, isAvoided) && r.route.sharesUpstream(guard.route)
+	return avoidsQuota || r.AvoidsGuard(guard)
+}
+
+// charges reports whether r charges at least the cost of a quota to the same count. Equal settings are not enough:
+// without a name, each route counts separately, even if the quota comes from defaults.
+func (r *RouteRules) charges(quota limitAt) bool {
+	return slices.ContainsFunc(r.quotas, func(own limitAt) bool {
+		if quota.config.Name == "" {
+			return own.path == quota.path // as in global_rate_limit
+		}
+
+		atEqualCost := *own.config
+		atEqualCost.Cost = quota.config.Cost
+		return own.config.Tokens() >= quota.config.Tokens() && reflect.DeepEqual(&atEqualCost, quota.config)
+	})
+}
+
 // IsAsStrictAs reports whether r is at least as strict as another route, also in its rate limits.
 func (r *RouteRules) IsAsStrictAs(other *RouteRules) bool {
 	avoidsLimit := len(r.missingLimits(other)) > 0 && r.route.sharesUpstream(other.route)
-	return r.hasAccessRules(other) && !r.AvoidsGuard(other) && !avoidsLimit
+	return r.hasAccessRules(other) && !r.AvoidsGuardByPath(other) && !avoidsLimit
 }
 
 // missingLimits returns the limits that another route enforces, and for which r has none with the same settings.

@@ -62,11 +62,11 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 		case allowsAmbiguousPath:
 			return nil // with allow_ambiguous_path, only the method is checked
 		case miss.By == router.ByPathInfo: // the path continues after a file name, as in /admin.php/x
-			if route.rules.AvoidsGuard(other.rules) {
+			if route.rules.AvoidsGuardByPath(other.rules) {
 				return router.ErrAmbiguous
 			}
 		case miss.By == router.BySuffix: // as in /admin.json
-			if route.rules.AvoidsGuard(other.rules) {
+			if route.rules.AvoidsGuardByPath(other.rules) {
 				return other.errAmbiguousSuffix()
 			}
 		default:

@@ -157,3 +157,87 @@ routes:`+test.routes)
 		})
 	}
 }
+
+// Many upstreams serve /reports for /reports.json, so the broader route would serve it without the quota.
+func TestQuotaGuardsTheSpellingsOfItsPaths(t *testing.T) {
+	t.Parallel()
+	const unnamed = `rate_limit: {quota: 5, per: day}`
+	const named = `rate_limit: {name: calls, quota: 5, per: day}`
+	const costly = `rate_limit: {name: calls, quota: 5, per: day, cost: 2}`
+	tests := []struct {
+		name        string
+		sections    string
+		defaults    string
+		metered     string // keys of the narrow route
+		broad       string // keys of /*
+		wantRefused bool
+	}{
+		{name: "a quota", metered: unnamed, wantRefused: true},
+		{name: "a quota that only bills", metered: `rate_limit: {quota: unlimited, per: day}`, wantRefused: true},
+		{name: "a count for each route", defaults: unnamed, wantRefused: true},
+		{name: "off on the broad route", defaults: named, broad: `rate_limit: off`, wantRefused: true},
+		{name: "a lower cost", metered: costly, broad: named, wantRefused: true},
+		{
+			name:        "beside a global quota",
+			sections:    `global_rate_limit: {quota: 99, per: day}`,
+			metered:     named,
+			wantRefused: true,
+		},
+
+		{name: "a shared count", defaults: named},
+		{name: "a higher cost", metered: named, broad: costly},
+		{name: "only a global quota", sections: `global_rate_limit: {quota: 99, per: day}`},
+		{name: "a shadow quota", metered: `rate_limit: {quota: 5, per: day, shadow: true}`},
+		{name: "a rate", metered: `rate_limit: {rps: 5}`},
+		{name: "another upstream", metered: named, broad: `upstream: "http://127.0.0.1:2"`},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			snapshot, err := newTestCompiler(t).Compile(parse(t, test.sections+`
+defaults: {upstream: "http://127.0.0.1:1", `+test.defaults+`}
+routes:
+  - {path: [/reports/*, /report.php, "/items/:id(digits)"], methods: [GET], `+test.metered+`}
+  - {path: /*, `+test.broad+`}`))
+			if err != nil {
+				t.Fatal(err)
+			}
+			expect := func(method, path string, wantRefused bool) {
+				t.Helper()
+				_, err := snapshot.Find(method, "shop.example", path, "", &fasthttp.RequestHeader{})
+				if (err != nil) != wantRefused {
+					t.Errorf("%s %s: got the error %v, want one: %t", method, path, err, wantRefused)
+				}
+			}
+
+			for _, path := range []string{"/reports.json", "/REPORTS.csv.gz", "/report.php/x", "/items/1.json"} {
+				expect("GET", path, test.wantRefused)
+			}
+			if test.wantRefused {
+				for _, path := range []string{"/REPORTS/1", "/reports;v=1/1", "//reports", "/reports.json;v=1"} {
+					expect("GET", path, true)
+				}
+			}
+
+			expect("GET", "/reports/1.json", false)
+			expect("GET", "/reportsx.json", false)
+			expect("POST", "/reports/1", false)
+		})
+	}
+}
+
+func TestTrailingSlashGivesNoSecondQuota(t *testing.T) {
+	t.Parallel()
+	for name, wantRefused := range map[string]bool{``: true, `name: calls`: false} {
+		snapshot, err := newTestCompiler(t).Compile(parse(t, `
+defaults: {upstream: "http://127.0.0.1:1", rate_limit: {quota: 5, per: day, `+name+`}}
+routes: [{path: /reports}, {path: /reports/*}]`))
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		_, err = snapshot.Find("GET", "shop.example", "/reports/", "", &fasthttp.RequestHeader{})
+		if (err != nil) != wantRefused {
+			t.Errorf("with %q: got the error %v, want one: %t", name, err, wantRefused)
+		}
+	}
+}

@@ -80,14 +80,6 @@ func TestWarningAboutNearMissesOfQuotas(t *testing.T) {
 			request: "POST /export", wantStatus: 200, wantWarning: true,
 		},
 		{
-			// PHP serves /a.php/x with the script /a.php.
-			name: "path info",
-			config: `routes:
-  - {path: /a.php, auth_required: true, rate_limit: *quota}
-  - {path: /*, auth_required: true}`,
-			request: "GET /a.php/x", wantStatus: 200, wantWarning: true,
-		},
-		{
 			// The broader route asks for more, so it avoids no access rule. The caller has both scopes.
 			name: "more scopes",
 			config: `routes:
@@ -145,6 +137,14 @@ plans: {default: *quota}`,
 		},
 
 		// The request is rejected, because no broader route is as well protected as the one that it has missed.
+		{
+			// PHP serves /a.php/x with the script /a.php.
+			name: "path info",
+			config: `routes:
+  - {path: /a.php, auth_required: true, rate_limit: *quota}
+  - {path: /*, auth_required: true}`,
+			request: "GET /a.php/x", wantStatus: 400,
+		},
 		{
 			name: "no other route",
 			config: `routes:

@@ -182,7 +182,7 @@ routes:
 		"GET /orders/new.json":     200,
 	})
 
-	// A route with only a rate or a quota is no guard. /f and /g guard only POST.
+	// A route with only a rate is no guard. /f and /g guard only POST.
 	f("a suffix for each kind of guard", `
 routes:
   - {path: /*}
@@ -207,7 +207,7 @@ routes:
 		"GET /f.json":      200,
 		"POST /g.json":     400,
 		"GET /rate.json":   200,
-		"GET /quota.json":  200,
+		"GET /quota.json":  400,
 	})
 
 	f("a suffix that avoids the limits of plans", `
