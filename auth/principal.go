@@ -25,6 +25,7 @@ type Principal struct {
 	Headers []Header
 
 	claimValues     []string  // values of Options.Claims
+	textlessClaims  []int     // the indexes in Options.Claims for [Principal.HasTextlessClaim]
 	allClaims       string    // JSON; empty without Options.KeepsAllClaims
 	requirementsMet []bool    // results for Options.Requirements
 	tokenID         string    // claim jti, or ""
@@ -51,6 +52,10 @@ func (p Principal) Claim(i int) string {
 	}
 	return p.claimValues[i]
 }
+
+// HasTextlessClaim reports whether the claim Options.Claims[i] has a value that [Principal.Claim] cannot return, such
+// as an object. Null and the empty string are no values.
+func (p Principal) HasTextlessClaim(i int) bool { return slices.Contains(p.textlessClaims, i) }
 
 // Claims returns a copy of all claims, or nil without [Options.KeepsAllClaims]. Numbers are [json.Number].
 func (p Principal) Claims() (claims map[string]any) {
@@ -97,8 +102,14 @@ func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerNa
 		encoded, _ := json.Marshal(claims) // cannot fail: the claims came from JSON, or are strings
 		p.allClaims = string(encoded)
 	}
-	for _, name := range v.claimNames {
-		p.claimValues = append(p.claimValues, forwardedText(findClaim(claims, name)))
+	for i, name := range v.claimNames {
+		claim := findClaim(claims, name)
+		text := forwardedText(claim)
+		p.claimValues = append(p.claimValues, text)
+
+		if text == "" && claim != nil && claim != "" {
+			p.textlessClaims = append(p.textlessClaims, i)
+		}
 	}
 	for _, r := range v.requirements {
 		p.requirementsMet = append(p.requirementsMet, r.isMetBy(claims, issuerName))

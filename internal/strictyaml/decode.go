@@ -450,6 +450,10 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		return
 	}
 
+	if text == "" && d.key.Is("zero") {
+		d.fail(n, path, "must be %s, got nothing; to allow nothing, write 0", want)
+		return
+	}
 	if text == "" && n.Value != "" { // a number or boolean that expands to nothing keeps its default
 		d.Positions[path] = Position{Line: n.Line, Column: n.Column, IsEmpty: true, HasVariable: true}
 		return

@@ -19,6 +19,7 @@ import (
 //	pattern      The text means something else if a part is missing, so ${NAME} in it must not be empty.
 //	commas       The elements of the list can contain commas, so the value of a variable is one element.
 //	unlimited    The number can be unlimited, see [check.Unlimited]. It cannot be 0.
+//	zero         The number can be 0 although it can be unlimited. That 0 allows nothing, so it must be written out.
 //	automatic    The number cannot be written as 0, because 0 means that the key is omitted.
 //	amount       The number is how much a limit allows, such as rps. It cannot be 0; the whole section can be off.
 //	file         The text names a file or a directory, see [Options.Dir].
@@ -43,7 +44,9 @@ func (k Key) Is(property string) bool { return slices.Contains(k.is, property) }
 func (k Key) IsIn(property string) bool { return k.Is(property) || slices.Contains(k.outer, property) }
 
 // forbidsZero reports whether a file must not write 0 for the key. A decoded 0 then means that the key was omitted.
-func (k Key) forbidsZero() bool { return k.Is("unlimited") || k.Is("amount") || k.Is("automatic") }
+func (k Key) forbidsZero() bool {
+	return (k.Is("unlimited") && !k.Is("zero")) || k.Is("amount") || k.Is("automatic")
+}
 
 // adviceForZero says what to write instead of 0, for a key that [Key.forbidsZero].
 func (k Key) adviceForZero() string {

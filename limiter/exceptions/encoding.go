@@ -30,18 +30,33 @@ func decodeSubject(key string) (s Subject, ok bool) {
 	return s, err == nil && r.Err() == nil && !r.More()
 }
 
+// zeroMark is the optional field after the author that turns the stored number into 0.
+const zeroMark = 1
+
 // encodeTerms returns a value of the replicated map.
+//
+// The number 0 is stored as 1, with [zeroMark]. A stored 0 means that there is no number, and a release that does not
+// know the mark would divide by it. Such a release now enforces the smallest number that it can.
 func encodeTerms(t Terms) []byte {
 	var unlimited uint64
 	if t.IsUnlimited {
 		unlimited = 1
 	}
 
-	out := binary.AppendUvarint([]byte{wire.Version}, uint64(t.Number))
+	var number uint64
+	if t.Number != nil {
+		number = uint64(max(*t.Number, 1))
+	}
+
+	out := binary.AppendUvarint([]byte{wire.Version}, number)
 	out = binary.AppendUvarint(out, unlimited)
 	out = binary.AppendUvarint(out, uint64(t.Unit))
 	out = binary.AppendUvarint(out, uint64(t.Until.Unix()))
-	return wire.AppendBytes(out, t.By)
+	out = wire.AppendBytes(out, t.By)
+	if t.Number != nil && *t.Number == 0 {
+		out = binary.AppendUvarint(out, zeroMark)
+	}
+	return out
 }
 
 // decodeTerms reads what [encodeTerms] has written, and ignores further fields. It returns nil for a tombstone.
@@ -49,7 +64,9 @@ func decodeTerms(value []byte) *Terms {
 	r := wire.Open(value)
 
 	t := &Terms{}
-	t.Number = int(r.Uvarint())
+	if number := r.Uvarint(); number > 0 {
+		t.Number = new(int(number))
+	}
 	t.IsUnlimited = r.Uvarint() == 1
 	t.Unit = uint32(r.Uvarint())
 	t.Until = time.Unix(int64(r.Uvarint()), 0).UTC()
@@ -57,6 +74,10 @@ func decodeTerms(value []byte) *Terms {
 
 	if r.Err() != nil {
 		return nil
+	}
+
+	if t.Number != nil && r.More() && r.Uvarint() == zeroMark {
+		*t.Number = 0
 	}
 	return t
 }

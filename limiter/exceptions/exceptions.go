@@ -64,7 +64,7 @@ func (s Subject) String() string {
 // Terms are an exception's number, expiry and author. An override has either Number or IsUnlimited, and a block has
 // neither.
 type Terms struct {
-	Number      int  `json:"number,omitempty"` // replaces the rate, quota or concurrency
+	Number      *int `json:"number,omitempty"` // replaces the rate, quota or concurrency; 0 admits nothing
 	IsUnlimited bool `json:"unlimited,omitempty"`
 	// Unit is a checksum of what the limit counted when the override was set. With it, readers can ignore an override
 	// whose limit has changed, so that 1,000 a day do not become 1,000 an hour.
@@ -74,13 +74,21 @@ type Terms struct {
 	By    string    `json:"by"`    // the administrator who has set it
 }
 
+// HasSameNumber reports whether two overrides allow the same.
+func (t Terms) HasSameNumber(other Terms) bool {
+	if t.Number == nil || other.Number == nil {
+		return t.Number == other.Number && t.Unit == other.Unit
+	}
+	return *t.Number == *other.Number && t.Unit == other.Unit
+}
+
 // String returns a text such as "blocked until 2027-01-31T00:00:00Z, set by ann" or "500 until …".
 func (t Terms) String() string {
 	what := "blocked"
 	if t.IsUnlimited {
 		what = "unlimited"
-	} else if t.Number > 0 {
-		what = fmt.Sprint(t.Number)
+	} else if t.Number != nil {
+		what = fmt.Sprint(*t.Number)
 	}
 	return fmt.Sprintf("%s until %s, set by %s", what, t.Until.Format(time.RFC3339), t.By)
 }

@@ -219,9 +219,13 @@ func describeUsage(found limits.Lookup, state limits.State) usageResponse {
 	}
 
 	usage.Strict = &state.IsStrict
-	if state.Number.IsUnlimited {
+	switch {
+	case state.Number.IsUnlimited:
 		usage.Unlimited = true
-	} else {
+	case state.Number.AllowsNothing():
+		usage.Capacity = new(0)
+		usage.Remaining = new(0)
+	default:
 		usage.Capacity = &state.Capacity
 		usage.Remaining = &state.Remaining
 	}

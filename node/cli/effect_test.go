@@ -48,8 +48,8 @@ routes:
 
 	// Values that would have no effect. The limit user takes its number from the claim quota.
 	f("limits reset user ann --tokens 0", exitUsage, `--tokens: must be positive`)
-	f("keys update acme --claim quota=50k", exitFailure, `claims.quota: must be a positive integer.*got "50k"`)
-	f("keys add other --claim quota=0", exitFailure, `claims.quota: must be a positive integer`)
+	f("keys update acme --claim quota=50k", exitFailure, `claims.quota: must be a number.*got "50k"`)
+	f("keys add other --claim quota=NaN", exitFailure, `claims.quota: must be a number`)
 	f("keys update acme --claim quota=", exitOK, `^updated acme\n$`) // an empty value removes the claim
 	f("cache purge --tag a,b", exitFailure, `neither spaces nor commas, got "a,b"`)
 

@@ -76,7 +76,7 @@ func (a *app) setLimitCommand() *cobra.Command {
 			if err != nil {
 				return usageError("NUMBER: must be a whole number or unlimited, got %q", args[2])
 			}
-			request.Number = number
+			request.Number = &number
 		}
 		if cmd.Flags().Changed("for") {
 			request.ForS = new(int(hold / time.Second))
@@ -88,6 +88,7 @@ func (a *app) setLimitCommand() *cobra.Command {
 	cmd.Long = short + bucketArgumentsHelp + `
 
 NUMBER replaces the caller's rate, quota or concurrency, and can be unlimited.
+0 admits nothing. Unlike a block, it leaves the caller's other routes open.
 A quota keeps its usage and goes on counting, so the bill stays right.`
 	cmd.Flags().Var((*durationFlag)(&hold), "for", "how long; a quota defaults to the rest of its period")
 	return cmd
@@ -111,9 +112,9 @@ func (a *app) listOverridesCommand() *cobra.Command {
 		return a.show("/overrides", func(all []limits.Override) []string {
 			lines := []string{"LIMIT\tKEY\tNUMBER\tUNTIL\tSET BY\tSTATE"}
 			for _, override := range all {
-				number := strconv.Itoa(override.Number)
-				if override.IsUnlimited {
-					number = "unlimited"
+				number := "unlimited"
+				if override.Number != nil {
+					number = strconv.Itoa(*override.Number)
 				}
 
 				state := "in effect"

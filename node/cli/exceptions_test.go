@@ -199,7 +199,6 @@ func TestMistakesInOverrides(t *testing.T) {
 	// Unlike a quota, a rate has no period that could end the override.
 	admin.fails("limits set search ann 5", `--for \(in seconds\): must be set`)
 	admin.fails("limits set calls acme 5 --for 0s", `--for \(in seconds\): must be between`)
-	admin.fails("limits set calls acme 0", `gateway blocks add`) // to allow nothing, block the caller
 	// One request costs 2, and the largest quota is 100 billion.
 	admin.fails("limits set calls acme 1", `from 2 to 100000000000, got 1\n`)
 	admin.run("limits set calls acme many", exitUsage, `NUMBER: must be`)

@@ -46,9 +46,15 @@ func (r PlanRule) Requirement() auth.Requirement {
 // other limits ignore them.
 func (l *RateLimit) IsUnlimitedFor(plan string) bool { return l.ByPlan[plan] == check.Unlimited(plan) }
 
+// IsZeroFor reports whether ByPlan says 0 for a plan, so that the limit admits none of its requests.
+func (l *RateLimit) IsZeroFor(plan string) bool {
+	number, isListed := l.ByPlan[plan]
+	return isListed && number == 0
+}
+
 // IsStrictFor reports whether the limit asks Redis for every request of a plan in ByPlan.
 func (l *RateLimit) IsStrictFor(plan string) bool {
-	if l.IsUnlimitedFor(plan) && l.Quota == 0 {
+	if l.IsZeroFor(plan) || (l.IsUnlimitedFor(plan) && l.Quota == 0) {
 		return false
 	}
 
@@ -57,6 +63,9 @@ func (l *RateLimit) IsStrictFor(plan string) bool {
 }
 
 // ForPlan returns the limit as it applies to the callers of a plan. ByPlan must have a number for that plan.
+//
+// If that is 0, the result keeps the limit's own number, because no bucket has the size 0. An override can still give
+// such a caller a number. So ask [RateLimit.IsZeroFor] first.
 func (l *RateLimit) ForPlan(plan string) *RateLimit {
 	number := l.ByPlan[plan]
 
@@ -65,6 +74,9 @@ func (l *RateLimit) ForPlan(plan string) *RateLimit {
 	own.NumberFrom = "" // a caller with that claim does not get the number of the plan
 
 	switch {
+	case number == 0:
+		own.AllowsNothing = true
+		return &own
 	case l.Quota != 0:
 		own.Quota = number
 		if l.IsUnlimitedFor(plan) {
@@ -116,19 +128,20 @@ func (l *RateLimit) validateByPlan() error {
 	for _, plan := range slices.Sorted(maps.Keys(l.ByPlan)) {
 		path := "by_plan." + plan
 		number := l.ByPlan[plan]
-		if err := check.Limit(path, number, limit.MaxNumber()); err != nil {
-			errs = append(errs, err)
+		if l.IsZeroFor(plan) || l.IsUnlimitedFor(plan) {
 			continue
 		}
 
-		if l.IsUnlimitedFor(plan) {
+		if number < 0 || number > limit.MaxNumber() {
+			errs = append(errs,
+				check.Errorf(path, "must be between 0 and %d, or unlimited, got %d", limit.MaxNumber(), number))
 			continue
 		}
 
 		capacity := l.ForPlan(plan).Limit("").Capacity
 		errs = append(errs, check.If(capacity < l.Tokens(), path,
 			"must allow one request with the cost %d, got %d, which allows %d at once; "+
-				"to keep callers out, require a claim on the route", l.Tokens(), number, capacity))
+				"to keep callers out, write 0", l.Tokens(), number, capacity))
 	}
 	return errors.Join(errs...)
 }
@@ -229,11 +242,16 @@ func (c *Config) CanHavePlan(r *Route) bool {
 
 // planWarnings warns of settings that do not work with plans as their author probably expects.
 func (c *Config) planWarnings() (warnings []string) {
+	limits := c.allLimits()
 	for _, key := range c.APIKeys {
 		plan := key.Claims[PlanClaim]
 		if !c.KnowsPlanOfKey(plan) && plan != "" && len(c.Plans) > 0 {
 			warnings = append(warnings, fmt.Sprintf("the API key %s has the plan %q, which is ignored, because it is "+
 				"not in plans.", key.Name, plan))
+		}
+
+		if err := checkNumberClaims(limits, key.Claims); err != nil {
+			warnings = append(warnings, fmt.Sprintf("a limit admits no request of the API key %s: %v.", key.Name, err))
 		}
 	}
 

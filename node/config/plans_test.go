@@ -43,18 +43,16 @@ func TestMistakesInPlans(t *testing.T) {
 		`rate_limit.by_plan.por: must be one of the plans default, pro, got "por"; to declare a plan, write NAME: []`)
 	f("by_plan without plans", routeWithLimit("rps: 1, by_plan: {pro: 5}"),
 		"write plans: {default: [], NAME: []}")
-	f("zero", withLimit("rps: 1, by_plan: {pro: 0}"),
-		"by_plan.pro: must be above 0, got 0; to keep callers out, require a claim on the route")
 	f("off as the number", withLimit("rps: 1, by_plan: {pro: off}"),
 		`by_plan.pro: must be a whole number or unlimited, got "off"`)
 	f("no number of its own", withLimit("per: minute, by_plan: {default: 1, pro: 2}"),
 		"by_plan: needs rps, rate, quota or concurrency beside it")
 	f("a negative number", withLimit("rps: 1, by_plan: {pro: -1}"),
-		"by_plan.pro: must be between 1 and 100000, or unlimited, got -1")
+		"by_plan.pro: must be between 0 and 100000, or unlimited, got -1")
 	f("too large a number", withLimit("concurrency: 1, by_plan: {pro: 10001}"),
-		"by_plan.pro: must be between 1 and 10000, or unlimited")
+		"by_plan.pro: must be between 0 and 10000, or unlimited")
 	f("an empty variable as the number", withLimit(`rps: 1, by_plan: {pro: "${NONE:-}"}`),
-		"by_plan.pro: must be between 1")
+		"by_plan.pro: must be a whole number or unlimited, got nothing")
 	f("a quota below the cost", withLimit("quota: 100, per: day, cost: 10, by_plan: {default: 9}"),
 		"by_plan.default: must allow one request with the cost 10, got 9")
 	f("a scaled burst below the cost", // a fifth of the rate, so a fifth of the burst of 10

@@ -58,11 +58,11 @@ type RateLimit struct {
 	// BlockS is how many seconds a client is locked out after Burst failed requests. It needs cost_from: status:CODES.
 	BlockS int `yaml:"block_s"`
 
-	// ByPlan has other numbers for the callers of some plans. They replace RPS, Rate, Quota or Concurrency; see
-	// [RateLimit.ForPlan].
-	ByPlan map[string]int `yaml:"by_plan" is:"unlimited grant placeholder" zero:"to keep callers out, require a claim on the route; for no limit, write unlimited"`
+	// ByPlan has other numbers for the callers of some plans. They replace RPS, Rate, Quota or Concurrency, and 0
+	// admits nothing; see [RateLimit.ForPlan].
+	ByPlan map[string]int `yaml:"by_plan" is:"unlimited zero grant placeholder"`
 	// NumberFrom names a claim, as claim:NAME, that holds the caller's own limit. Its value replaces RPS, Rate, Quota
-	// or Concurrency, and takes precedence over ByPlan.
+	// or Concurrency, and takes precedence over ByPlan. A value below 1, or one that is no number, admits nothing.
 	NumberFrom string `yaml:"number_from"`
 	// Except are the networks or addresses of clients to which the limit does not apply.
 	Except []string `yaml:"except" is:"grant"`
@@ -73,6 +73,9 @@ type RateLimit struct {
 	Strict      *bool  `yaml:"strict"`            // ask Redis for every request; nil: only if the limit is small
 	Shadow      bool   `yaml:"shadow" is:"grant"` // only count what would be rejected
 	OnRedisDown string `yaml:"on_redis_down"`     // share (default), closed or open
+
+	// AllowsNothing means that this is the limit of a plan with 0 in ByPlan; see [RateLimit.ForPlan].
+	AllowsNothing bool `yaml:"-"`
 }
 
 // RateLimits are the limits of a route, of a plan, or of all routes together.
@@ -206,6 +209,8 @@ func (l *RateLimit) String() string {
 	}
 
 	switch {
+	case l.AllowsNothing:
+		return fmt.Sprintf("0 %s%s", what, forEach)
 	case limit.IsUnlimited:
 		return fmt.Sprintf("unlimited %s in each calendar %s%s", what, l.Per, forEach)
 	case limit.Kind == limiter.Quota:

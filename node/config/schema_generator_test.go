@@ -66,7 +66,7 @@ func (o *schemaOptions) value(v reflect.Value, key strictyaml.Key, path string) 
 
 	alternatives := []schema{o.plainValue(v, key, path)}
 	isNumber := v.Kind() != reflect.Map // the properties of a map are meant for its entries
-	if isNumber && (key.Is("unlimited") || key.Is("automatic") || key.Is("amount")) {
+	if isNumber && !key.Is("zero") && (key.Is("unlimited") || key.Is("automatic") || key.Is("amount")) {
 		alternatives[0]["not"] = schema{"const": 0}
 	}
 	if isNumber && key.Is("unlimited") {

@@ -45,8 +45,9 @@ export const claimOf = (key) => /^claim:([^+]+)$/.exec(key)?.[1];
 
 /** Returns the number that the configuration lists for a plan. What a single caller gets, only the node can say. */
 export function numberFor(limit, plan) {
-  const number = Object.hasOwn(limit.by_plan ?? {}, plan) ? limit.by_plan[plan] : limit.rate || limit.burst;
-  return number || Infinity;
+  if (limit.unlimited_plans?.includes(plan)) return Infinity;
+  if (Object.hasOwn(limit.by_plan ?? {}, plan)) return limit.by_plan[plan];
+  return limit.rate || limit.burst || Infinity;
 }
 
 /** Returns the number of an allowance or an override from the admin API. */

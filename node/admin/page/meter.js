@@ -4,7 +4,11 @@ import { count } from "./format.js";
 
 const nearShare = 0.8;
 
-export const shareOf = ({ used, allowed }) => (allowed ? used / allowed : 0);
+export function shareOf({ used, allowed }) {
+  if (allowed === 0) return 1;
+  return allowed ? used / allowed : 0;
+}
+
 export const isUsedUp = (usage) => shareOf(usage) >= 1;
 export const isNear = (usage) => shareOf(usage) >= nearShare && !isUsedUp(usage);
 
@@ -13,7 +17,8 @@ export function meter(usage) {
   if (usage.allowed === Infinity) return el("span", { class: "meter" }, "unlimited");
   if (usage.allowed === null) return el("span", { class: "meter" }, "allowance unknown");
 
-  const percent = Math.floor((100 * usage.used) / usage.allowed); // rounded down, so that 100 means used up
+  // Rounded down, so that 100 means used up.
+  const percent = usage.allowed === 0 ? 100 : Math.floor((100 * usage.used) / usage.allowed);
   const bar = el("span", { class: "bar", "aria-hidden": "true" });
   bar.style.setProperty("--bar", `${Math.min(percent, 100)}%`);
 

@@ -101,8 +101,10 @@ type Limit struct {
 
 	Unit       string `json:"unit"` // what it counts, see [config.RateLimit.Counted]
 	NumberFrom string `json:"number_from,omitempty"`
-	// ByPlan has the rate, quota or concurrency of each plan in by_plan, or 0 if the plan is unlimited.
-	ByPlan map[string]int `json:"by_plan,omitempty"`
+	// ByPlan has the rate, quota or concurrency of each plan in by_plan. It is 0 for a plan that is allowed nothing,
+	// and for the plans in UnlimitedPlans.
+	ByPlan         map[string]int `json:"by_plan,omitempty"`
+	UnlimitedPlans []string       `json:"unlimited_plans,omitempty"`
 	// StrictByPlan says for each plan in by_plan whether the limit is strict for its callers.
 	StrictByPlan map[string]bool `json:"strict_by_plan,omitempty"`
 
@@ -220,10 +222,11 @@ func newLimits(list []*limits.Limit, shadows shadowResults) []Limit {
 			ByPlan:       maps.Clone(l.Config.ByPlan),
 			StrictByPlan: map[string]bool{},
 		}
-		for plan := range l.Config.ByPlan {
+		for _, plan := range slices.Sorted(maps.Keys(l.Config.ByPlan)) {
 			views[i].StrictByPlan[plan] = l.Config.IsStrictFor(plan)
 			if l.Config.IsUnlimitedFor(plan) {
 				views[i].ByPlan[plan] = 0
+				views[i].UnlimitedPlans = append(views[i].UnlimitedPlans, plan)
 			}
 		}
 		if l.IsUnlimited {

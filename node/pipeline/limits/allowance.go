@@ -2,8 +2,8 @@ package limits
 
 import (
 	"cmp"
+	"encoding/json"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
@@ -25,16 +25,33 @@ const (
 
 // Number is the rate, quota or concurrency of one caller.
 type Number struct {
-	Value       int       `json:"number,omitempty"` // 0 if it is unlimited
+	Value       int       `json:"number,omitempty"` // 0 admits nothing, unless IsUnlimited is set
 	IsUnlimited bool      `json:"unlimited,omitempty"`
 	Source      Source    `json:"source"`
 	Until       time.Time `json:"until,omitzero"` // when an override ends
 }
 
+// AllowsNothing reports whether the caller is allowed nothing.
+func (n Number) AllowsNothing() bool { return n.Value == 0 && !n.IsUnlimited }
+
+// MarshalJSON writes a Value of 0 too, unless the number is unlimited.
+func (n Number) MarshalJSON() ([]byte, error) {
+	type fields Number // has no methods
+	encoded := struct {
+		Value *int `json:"number,omitempty"`
+		fields
+	}{fields: fields(n)}
+
+	if !n.IsUnlimited {
+		encoded.Value = &n.Value
+	}
+	return json.Marshal(encoded)
+}
+
 // Allowance is what one limit allows one caller now. Only [Set.resolve] works it out, so the check, the headers, the
 // refusal and the lookups cannot disagree.
 type Allowance struct {
-	Bucket   limiter.Bucket // what a request is charged to; its limit has the caller's number
+	Bucket   limiter.Bucket // what a request is charged to; its limit has the caller's number, unless that is 0
 	Number   Number
 	Override *exceptions.Terms // nil unless the number comes from it
 
@@ -48,7 +65,7 @@ type holder struct {
 	key         string // see [Reservations.bucketKey]
 	isAnonymous bool   // see [Limit.isAnonymousWithout]
 	plan        string
-	claimed     int // the caller's claim in number_from, or 0
+	claimed     int // the caller's claim in number_from; see [limiter.Bucket.Claimed]
 	cost        int // in tokens; 0 if nothing is charged
 }
 
@@ -57,8 +74,14 @@ func (s *Set) resolve(rule *Limit, h holder) Allowance {
 	a := Allowance{rule: rule, entry: rule, Number: Number{Source: FromLimit}}
 	limit := rule.counter(h.isAnonymous)
 
+	// No bucket has the size 0, so limit keeps another number then. See zero.go.
+	isZero := false
+
 	entry, isListed := rule.byPlan[h.plan]
 	switch {
+	case h.claimed == limiter.ClaimedZero && rule.hasNumberFromClaim():
+		a.Number.Source = FromClaim
+		isZero = true
 	case h.claimed > 0 && rule.hasNumberFromClaim():
 		a.Number.Source = FromClaim
 		limit = withNumber(limit, h.claimed, h.cost)
@@ -68,28 +91,41 @@ func (s *Set) resolve(rule *Limit, h holder) Allowance {
 		a.Number.Source = FromPlan
 		a.entry = entry
 		limit = entry.counter(h.isAnonymous)
-	}
-	a.Number.IsUnlimited = a.Number.IsUnlimited || limit.IsUnlimited
-
-	// An override changes the number, but not the bucket, so the usage stays.
-	if override := s.exceptions.Find(rule.subject(h)); override != nil && override.Unit == rule.unit {
-		a.Override = override
-		a.isLowered = !override.IsUnlimited && (a.Number.IsUnlimited || override.Number < numberOf(limit))
-		a.Number = Number{Source: FromOverride, IsUnlimited: override.IsUnlimited, Until: override.Until}
-
-		if !override.IsUnlimited {
-			limit = withNumber(limit, override.Number, s.byName[rule.ID].maxCost)
-		} else if limit.Kind == limiter.Quota {
-			limit = limit.WithNumber(limiter.MaxQuota)
-			limit.IsUnlimited = true
-		}
+		isZero = rule.Config.IsZeroFor(h.plan)
 	}
 
-	if !a.Number.IsUnlimited {
+	if !isZero {
+		a.Number.IsUnlimited = a.Number.IsUnlimited || limit.IsUnlimited
+	}
+	if !isZero && !a.Number.IsUnlimited {
 		a.Number.Value = numberOf(limit)
 	}
 	a.Bucket = limiter.Bucket{Limit: limit, Key: h.key, Cost: h.cost, Plan: h.plan, Claimed: h.claimed}
+
+	if override := s.exceptions.Find(rule.subject(h)); override != nil && override.Unit == rule.unit {
+		a.applyOverride(override, s.byName[rule.ID].maxCost)
+	}
+	a.Bucket.IsZero = a.Number.AllowsNothing()
 	return a
+}
+
+// applyOverride changes the number, but not the bucket, so the usage stays. maxCost is [Limit.maxCost].
+func (a *Allowance) applyOverride(override *exceptions.Terms, maxCost int) {
+	before := a.Number
+	a.Override = override
+	a.Number = Number{Source: FromOverride, IsUnlimited: override.IsUnlimited, Until: override.Until}
+	if override.Number != nil {
+		a.Number.Value = *override.Number
+	}
+	a.isLowered = !a.Number.IsUnlimited && (before.IsUnlimited || a.Number.Value < before.Value)
+
+	switch limit := a.Bucket.Limit; {
+	case a.Number.IsUnlimited && limit.Kind == limiter.Quota:
+		a.Bucket.Limit = limit.WithNumber(limiter.MaxQuota)
+		a.Bucket.Limit.IsUnlimited = true
+	case a.Number.Value > 0:
+		a.Bucket.Limit = withNumber(limit, a.Number.Value, maxCost)
+	}
 }
 
 // withNumber returns a copy of limit with a number that the configuration has not checked. It has room for a request
@@ -110,7 +146,9 @@ func numberOf(limit *limiter.Limit) int { return cmp.Or(limit.Rate, limit.Capaci
 func (a *Allowance) isExempt() bool { return a.Number.IsUnlimited && a.rule.Kind != limiter.Quota }
 
 // isStrict reports whether Redis counts each request of the caller.
-func (a *Allowance) isStrict() bool { return !a.isExempt() && a.Bucket.Limit.IsStrict() }
+func (a *Allowance) isStrict() bool {
+	return !a.isExempt() && !a.Bucket.IsZero && a.Bucket.Limit.IsStrict()
+}
 
 // allowance returns what a limit allows the request under a plan.
 func (r *Reservations) allowance(rule *Limit, plan Plan) Allowance {
@@ -133,24 +171,26 @@ func (r *Reservations) holder(rule *Limit) holder {
 	return h
 }
 
-// claimedNumber returns the rate, quota or concurrency that the caller's claim in number_from sets. It returns 0 if
-// there is no such claim, or if it is not a positive integer.
+// claimedNumber returns the rate, quota or concurrency that the caller's claim in number_from sets, as in
+// [limiter.Bucket.Claimed]. A claim that is no number counts as 0, or a malformed balance would buy the whole plan.
 func (r *Reservations) claimedNumber(l *Limit) int {
-	claim := r.caller.Principal.Claim(l.numberClaim)
-	if claim == "" { // return early, because Atoi would allocate an error
+	if !l.hasNumberFromClaim() {
 		return 0
 	}
 
-	// The error can be ignored: Atoi returns 0 if the claim is not a number, and the largest int if it is too large.
-	number, _ := strconv.Atoi(claim)
-	if number > 0 {
-		return min(number, l.MaxNumber())
+	claim := r.caller.Principal.Claim(l.numberClaim)
+	if claim == "" && !r.caller.Principal.HasTextlessClaim(l.numberClaim) {
+		return 0
 	}
 
-	if !r.caller.IsDryRun {
+	number, isNumber := config.ParseNumberClaim(claim)
+	if !isNumber && !r.caller.IsDryRun {
 		r.enforcer.limiter.CountInvalidClaim()
 	}
-	return 0
+	if number == 0 {
+		return limiter.ClaimedZero
+	}
+	return min(number, l.MaxNumber())
 }
 
 // allowanceOf returns the allowance with which the request has been checked against a limit. That must be the pointer

@@ -46,6 +46,10 @@ func (r *Reservations) checksUnder(plan Plan) (checks []Check) {
 			Override: allowance.Override,
 		}
 
+		if allowance.Bucket.IsZero && allowance.Number.Source == FromClaim {
+			check.About += ", which is 0 for this caller"
+		}
+
 		for _, reached := range r.allowances {
 			if reached.rule.ID == l.ID {
 				check.IsReached = true

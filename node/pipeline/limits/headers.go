@@ -90,7 +90,8 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader, isUpstreamTighter 
 
 		// Tell SDKs not to retry. Anthropic's SDK sleeps for any Retry-After, so without this header, a call could hang
 		// until the quota resets next month.
-		if d.RetryAfter > maxAutomaticRetry {
+		allowsNothing := d.Limit != nil && d.Limit.Capacity == 0
+		if d.RetryAfter > maxAutomaticRetry || allowsNothing {
 			h.Set("X-Should-Retry", "false")
 		}
 	}
@@ -150,7 +151,7 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader, isUpstreamTighter 
 // resetSeconds returns the time until a bucket is full again. For an empty token bucket, it returns the time until the
 // client gets more tokens instead.
 func resetSeconds(l *limiter.Limit, remaining int, untilFull, retryAfter time.Duration) int64 {
-	if remaining == 0 && l.Kind == limiter.TokenBucket {
+	if remaining == 0 && l.Kind == limiter.TokenBucket && l.Rate > 0 {
 		perToken := l.Period / time.Duration(l.Rate)
 		return ceilSeconds(cmp.Or(max(retryAfter, 0), perToken))
 	}
@@ -165,6 +166,8 @@ func appendPolicy(list []byte, l *limiter.Limit) []byte {
 	list = appendParam(list, ";q=", int64(l.Capacity))
 
 	switch {
+	case l.Kind == limiter.TokenBucket && l.Rate == 0:
+		return appendParam(list, ";w=", ceilSeconds(l.Period))
 	case l.Kind == limiter.TokenBucket:
 		// The window is the time in which an empty bucket is refilled. A time.Duration could overflow.
 		refill := l.Period.Seconds() * float64(l.Capacity) / float64(l.Rate)

@@ -122,6 +122,10 @@ func (r *Reservations) beginAttempt(l *Limit) error {
 	allowance := r.allowance(l, r.plan)
 	bucket := allowance.Bucket
 	r.allowances = append(r.allowances, allowance)
+	if bucket.IsZero {
+		r.zeros = append(r.zeros, allowance)
+		return r.enforceZeros()
+	}
 	if r.caller.IsDryRun {
 		return nil
 	}

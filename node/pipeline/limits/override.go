@@ -14,11 +14,14 @@ import (
 
 // NewOverride returns an override for a bucket, without its expiry and author. Either number or isUnlimited must be
 // set. The error is a [check.FieldError].
-func (found Lookup) NewOverride(number int, isUnlimited bool) (exceptions.Exception, error) {
+func (found Lookup) NewOverride(number *int, isUnlimited bool) (exceptions.Exception, error) {
 	if err := found.named.checkOverride(number, isUnlimited); err != nil {
 		return exceptions.Exception{}, err
 	}
 
+	if isUnlimited {
+		number = nil
+	}
 	return exceptions.Exception{
 		Subject:     found.Subject(),
 		Number:      number,
@@ -27,7 +30,7 @@ func (found Lookup) NewOverride(number int, isUnlimited bool) (exceptions.Except
 	}, nil
 }
 
-func (l *Limit) checkOverride(number int, isUnlimited bool) error {
+func (l *Limit) checkOverride(number *int, isUnlimited bool) error {
 	switch {
 	case l.Scope == limiter.ScopeGlobal:
 		return check.Errorf("limit", "must count each caller separately, got the global limit %q; "+
@@ -38,16 +41,16 @@ func (l *Limit) checkOverride(number int, isUnlimited bool) error {
 	case l.plan != "":
 		return check.Errorf("limit", "must be written without %s, because an override holds in every plan, got %q",
 			planSeparator+l.plan, l.Label())
+	case number == nil:
+		return check.If(!isUnlimited, "number",
+			"must be 0, unlimited or from %d to %d, got nothing", l.maxCost, l.MaxNumber())
 	case isUnlimited:
-		return check.If(number != 0, "number", "must not be used together with unlimited, got %d", number)
-	case number == 0:
-		return check.Errorf("number", "must be unlimited or from %d to %d, got 0; "+
-			"to keep a caller out, run gateway blocks add", l.maxCost, l.MaxNumber())
+		return check.If(*number != 0, "number", "must not be used together with unlimited, got %d", *number)
 	}
 
-	isInRange := l.maxCost <= number && number <= l.MaxNumber()
-	return check.If(!isInRange, "number",
-		"must be unlimited or from %d to %d, got %d", l.maxCost, l.MaxNumber(), number)
+	isInRange := l.maxCost <= *number && *number <= l.MaxNumber()
+	return check.If(*number != 0 && !isInRange, "number",
+		"must be 0, unlimited or from %d to %d, got %d", l.maxCost, l.MaxNumber(), *number)
 }
 
 // Subject returns the subject of the bucket's override.

@@ -49,8 +49,12 @@ func (r *Reservations) reject(a *Allowance) error {
 			l.describe())
 	case a.Number.Source == FromOverride:
 		return fmt.Errorf("%w: the caller's override is %s", l.errExceeded, a.Override)
+	case a.Number.Source == FromClaim && b.IsZero:
+		return fmt.Errorf("%w: the claim of the caller is below 1, or no number", l.errExceeded)
 	case a.Number.Source == FromClaim:
 		return fmt.Errorf("%w: the claim of the caller is %d", l.errExceeded, b.Claimed)
+	case b.IsZero:
+		return fmt.Errorf("%w: by_plan is 0 for the plan %s", a.rule.errExceeded, l.plan)
 	}
 	return l.errExceeded
 }

@@ -37,9 +37,9 @@ routes:
 		expectStatuses(t, node, path, 10, want, bearer(t, token)...)
 	}
 
-	// An invalid claim leaves the quota of 2, which is one request at a cost of 2.
-	for _, invalid := range []any{nil, 0, -3, 1.5, "many", json.Number("1e999999999")} {
-		f("/quota", claims{"sub": fmt.Sprint("user", invalid), "n": invalid}, "1×200 9×429")
+	// An empty claim leaves the quota of 2, which is one request at a cost of 2.
+	for _, empty := range []any{nil, ""} {
+		f("/quota", claims{"sub": fmt.Sprint("user", empty), "n": empty}, "1×200 9×429")
 	}
 
 	// A quota of 20 is enough for all ten requests, and one of 6 for three.
@@ -54,7 +54,7 @@ routes:
 	f("/low", claims{"sub": "ann", "n": 4}, "1×200 9×429")  // 10 × 4/100
 }
 
-// A claim that is too large is capped. An invalid one leaves the configured number, and is counted in a metric.
+// A claim that is too large is capped. One that is no number allows nothing, and is counted in a metric.
 func TestNumberFromIsNeverIgnoredSilently(t *testing.T) {
 	t.Parallel()
 	var paths []string // give the first limit an ID of over 300 bytes, which must not keep the claim from applying
@@ -88,11 +88,14 @@ routes:
 		{path: "/quota", claim: strings.Repeat("9", 30), wantLimit: maxQuota},
 		{path: "/permits", claim: 10_001, wantLimit: maxConcurrency},
 
-		{path: "/quota", claim: 0, wantLimit: 10, wantInvalid: 1},
-		{path: "/quota", claim: -3, wantLimit: 10, wantInvalid: 1},
-		{path: "/quota", claim: 1.5, wantLimit: 10, wantInvalid: 1},
-		{path: "/quota", claim: "many", wantLimit: 10, wantInvalid: 1},
-		{path: "/quota", claim: true, wantLimit: 10, wantInvalid: 1},
+		{path: "/quota", claim: 1.5, wantLimit: 1},
+		{path: "/quota", claim: "7.0", wantLimit: 7},
+		{path: "/quota", claim: json.Number("1e999999999"), wantLimit: maxQuota},
+
+		{path: "/quota", claim: 0, wantLimit: 0},
+		{path: "/quota", claim: -3, wantLimit: 0},
+		{path: "/quota", claim: "many", wantLimit: 0, wantInvalid: 1},
+		{path: "/quota", claim: true, wantLimit: 0, wantInvalid: 1},
 	}
 	for _, test := range tests {
 		t.Run(testutil.CaseName(test.path, test.claim), func(t *testing.T) {
@@ -102,7 +105,11 @@ routes:
 
 			resp := node.Get(test.path, bearer(t, claims{"sub": fmt.Sprint(test.claim), "n": test.claim})...)
 
-			resp.CheckStatus(t, test.path, 200)
+			wantStatus := 200
+			if test.wantLimit == 0 {
+				wantStatus = 429
+			}
+			resp.CheckStatus(t, test.path, wantStatus)
 			policy := resp.Header.Get("RateLimit-Policy")
 			if !strings.Contains(policy+";", fmt.Sprintf(";q=%d;", test.wantLimit)) {
 				t.Errorf("got the policy %s, want q=%d", policy, test.wantLimit)
