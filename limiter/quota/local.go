@@ -21,7 +21,11 @@ func (s *Set) decideLocallyLocked(c *call, v view) {
 	c.source = limiter.SourceOpen
 	for i := range c.items {
 		it := &c.items[i]
-		c.source = c.source.AddFallback(it.limit, c.allowed, it.rejects())
+		if it.counter.isOnlyCount(v) {
+			c.source = limiter.SourceLocal
+		} else {
+			c.source = c.source.AddFallback(it.limit, c.allowed, it.rejects())
+		}
 
 		if c.allowed {
 			it.counter.unreported += it.cost
@@ -42,6 +46,12 @@ func (it *item) decideLocally(v view) {
 	switch {
 	case !limit.IsEnforced():
 		it.setResult(mayFit, left-it.cost)
+
+	case counter.isOnlyCount(v) && mayFit:
+		it.setResult(true, left-it.cost)
+
+	case counter.isOnlyCount(v):
+		it.setResult(false, left)
 
 	case limit.OnRedisDown == limiter.DownOpen && (mayFit || !v.hasRedis):
 		// The node admits all that it believes is left, so N nodes can admit up to N times the quota.
@@ -67,6 +77,20 @@ func (it *item) decideLocally(v view) {
 	if it.result.Unconfirmed {
 		it.result.RetryAfter = min(unconfirmedRetry, it.result.ResetAfter)
 	}
+}
+
+// isOnlyCount reports whether the counter has all of the caller's usage, because this is the only node and no Redis is
+// configured. Then nothing is down, so [limiter.Limit.OnRedisDown] does not apply.
+func (c *counter) isOnlyCount(v view) bool {
+	if v.hasRedis || v.Members > 1 {
+		return false
+	}
+	if c.set.disk == nil {
+		return true
+	}
+
+	_, isLoaded := c.set.disk.saved[c]
+	return isLoaded
 }
 
 // share returns how many more tokens this node may admit without Redis, for requests of this cost. The result can be
