@@ -1,0 +1,133 @@
+package losses
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/internal/state"
+)
+
+// The state file has one value, which is a [record] with only its Unsent entries.
+const (
+	fileTable = "losses"
+	fileKey   = "unsent"
+)
+
+// Saver keeps a node's announcements of unsent usage in its state file. Otherwise, if the only node or all nodes ended
+// during a Redis outage, nobody would be left to warn of the usage that they had admitted.
+//
+// It saves no entries of other nodes. It could miss their tombstones while it is stopped, and then warn in vain.
+type Saver struct {
+	tracker *Tracker
+	file    *state.File
+	log     zerolog.Logger
+
+	nodes []string // this process, and the earlier ones whose entries the file had
+	saved []byte   // the value in the file
+
+	changed chan struct{} // has a value if the record may have changed
+	stop    chan struct{}
+	running sync.WaitGroup
+}
+
+// StartSaver adds what earlier processes have left in the file to the tracker. The caller must call [Saver.Notify]
+// whenever the tracker broadcasts, and [Saver.Close] after its last change.
+func StartSaver(tracker *Tracker, file *state.File, log zerolog.Logger) (*Saver, error) {
+	saved, err := file.Get(fileTable, fileKey)
+	if err != nil {
+		return nil, fmt.Errorf("cannot read the record of lost usage: %w", err)
+	}
+
+	var earlier record
+	if saved != nil {
+		if earlier, err = decodeRecord(saved); err != nil {
+			return nil, fmt.Errorf("cannot read the record of lost usage in %s: %w", file.Dir(), err)
+		}
+	}
+
+	tracker.mu.Lock()
+	tracker.record.merge(earlier)
+	tracker.mu.Unlock()
+
+	s := &Saver{
+		tracker: tracker,
+		file:    file,
+		log:     log,
+		nodes:   append(slices.Collect(maps.Keys(earlier.Unsent)), tracker.node),
+		saved:   saved,
+		changed: make(chan struct{}, 1),
+		stop:    make(chan struct{}),
+	}
+	s.running.Go(s.run)
+	return s, nil
+}
+
+// Notify makes the saver write the file soon, if the entries have changed. It does not block.
+func (s *Saver) Notify() {
+	select {
+	case s.changed <- struct{}{}:
+	default:
+	}
+}
+
+// Close writes the last changes.
+func (s *Saver) Close() {
+	close(s.stop)
+	s.running.Wait()
+	s.save()
+}
+
+func (s *Saver) run() {
+	for {
+		select {
+		case <-s.stop:
+			return
+		case <-s.changed:
+			s.save()
+		}
+	}
+}
+
+// save writes the entries unless the file has them. After an error, the next call tries again.
+func (s *Saver) save() {
+	value := s.encode()
+	if bytes.Equal(value, s.saved) {
+		return
+	}
+
+	if err := s.file.Write(state.Record{Table: fileTable, Key: fileKey, Value: value}); err != nil {
+		// The node's status reports a file that cannot be written.
+		s.log.Debug().Err(err).Msg("limiter: cannot save the record of lost usage")
+		return
+	}
+
+	s.saved = value
+	if value != nil {
+		s.log.Info().Msg("limiter: saved which periods have usage that redis lacks")
+	}
+}
+
+// encode returns the value for the file, which is nil if all usage has been sent.
+func (s *Saver) encode() []byte {
+	s.tracker.mu.Lock()
+	defer s.tracker.mu.Unlock()
+
+	entries := map[string]unsent{}
+	for _, node := range s.nodes {
+		if entry := s.tracker.record.Unsent[node]; len(entry.Periods) > 0 {
+			entries[node] = entry
+		}
+	}
+	if len(entries) == 0 {
+		return nil
+	}
+
+	value, _ := json.Marshal(record{Unsent: entries}) // cannot fail
+	return value
+}
