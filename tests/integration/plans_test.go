@@ -157,13 +157,12 @@ func TestTableOfPlansAndRoutesWithoutRedis(t *testing.T) {
 	}
 
 	// Each node admits a third of a rate (/search) and of a concurrency limit (/render), so these numbers stay as they
-	// are. Of a quota (/lookup and /export), the nodes admit 5 % together, but at least one request each.
-	// Only the 600 of office are enough for more than that.
+	// are. Of a quota (/lookup and /export), it admits a third in whole requests, but at least one request.
 	const all, onePerNode = requestsPerCell, 3
 	cluster.expectAdmitted(t, map[string]map[string]int{
 		"trial":   {"/search": 3, "/lookup": onePerNode, "/export": onePerNode, "/render": 3},
 		"default": {"/search": 6, "/lookup": onePerNode, "/export": onePerNode, "/render": 6},
-		"pro":     {"/search": 30, "/lookup": onePerNode, "/export": onePerNode, "/render": 9},
-		"office":  {"/search": all, "/lookup": 600 * 5 / 100, "/export": all, "/render": all},
+		"pro":     {"/search": 30, "/lookup": 3 * (20 / 3), "/export": 12, "/render": 9},
+		"office":  {"/search": all, "/lookup": all, "/export": all, "/render": all},
 	})
 }

@@ -15,9 +15,9 @@ func TestOutageUsesNoQuota(t *testing.T) {
 	const clients, failuresEach = 6, 25 // 150 failures would use up the small quotas
 
 	tests := []struct{ name, limit string }{
-		{"a small quota, which is strict", "{name: monthly, quota: 100, per: month}"},
+		{"a strict quota", "{name: monthly, quota: 100, per: month}"},
 		{"a small quota that is not strict", "{name: monthly, quota: 100, per: month, strict: false}"},
-		{"a large quota, which uses write-behind", "{name: monthly, quota: 1000000, per: month}"},
+		{"a large quota with write-behind", "{name: monthly, quota: 1000000, per: month, strict: false}"},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

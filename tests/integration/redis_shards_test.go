@@ -34,7 +34,7 @@ func TestLimitsAreExactWithHiddenShards(t *testing.T) {
 			config := limitConfig(redis.Addr, `
       - {name: calls, key_by: user, quota: 20, per: month}
       - {name: daily, key_by: user, quota: 100, per: day}
-      - {name: large, key_by: user, quota: 1000000, per: month}
+      - {name: large, key_by: user, quota: 1000000, per: month, strict: false}
       - {name: rate, key_by: user, rps: 100}
       - {name: total, key_by: global, rps: 1000, wait_ms: 1000}`)
 			config.RedisMore = fmt.Sprintf("username: gateway, password: secret, key_prefix: %q", prefix)

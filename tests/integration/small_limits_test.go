@@ -10,7 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// By default, Redis decides each request for a small limit: a rate below 20 a second, or a quota below a million. Such
+// By default, Redis decides each request for every quota, and for a small rate, which is below 20 a second. Such
 // a limit is called strict. Its headers are exact on all nodes.
 
 // startThreeWithLimit starts three nodes with Redis and [limitConfig].
@@ -32,7 +32,7 @@ func expectRemaining(t *testing.T, node *harness.Node, token string, want int) {
 
 // The client uses the nodes in turn, as behind a load balancer, and each response has one token less. What counts as
 // small is the caller's own number, wherever it comes from. A rate is small below 20 a second (900,000 an hour are
-// 250), and a quota below a million.
+// 250). A quota can have any size.
 func TestClientCanCountAlongWithASmallLimit(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -61,6 +61,24 @@ func TestClientCanCountAlongWithASmallLimit(t *testing.T) {
 			rateLimit:  "{name: calls, key_by: user, quota: unlimited, per: month}",
 			override:   `{"limit": "calls", "key": "ann", "number": 1000}`,
 			wantNumber: 1000,
+		},
+		{
+			name:       "a large override of a quota",
+			rateLimit:  "{name: calls, key_by: user, quota: 10, per: month}",
+			override:   `{"limit": "calls", "key": "ann", "number": 5000000}`,
+			wantNumber: 5_000_000,
+		},
+		{
+			name:       "a large quota of a plan",
+			rateLimit:  "{name: calls, key_by: user, quota: 10, per: month, by_plan: {pro: 5000000}}",
+			claims:     map[string]any{"plan": "pro"},
+			wantNumber: 5_000_000,
+		},
+		{
+			name:       "a large quota from a claim",
+			rateLimit:  `{name: calls, key_by: user, quota: 10, per: month, number_from: "claim:n"}`,
+			claims:     map[string]any{"n": 5_000_000},
+			wantNumber: 5_000_000,
 		},
 	}
 	for _, test := range tests {
@@ -97,11 +115,12 @@ func TestClientThatChangesNodesGetsItsWholeSmallLimit(t *testing.T) {
 	expectServedOutOf30(t, nodes, "ann", "default", 0) // all 100 are used, so no node serves another
 }
 
-// From a million on, a node counts requests itself and reports them to Redis later. A user whose plan changes between a
-// small and a large quota still has one count.
-func TestQuotaKeepsItsCountAcrossTheThresholdForWriteBehind(t *testing.T) {
+// With strict: false, a node counts requests itself and reports them to Redis later. A user whose plan changes between
+// a small and a large quota still has one count.
+func TestQuotaWithWriteBehindKeepsItsCountAcrossPlans(t *testing.T) {
 	t.Parallel()
-	node := startThreeWithLimit(t, "{name: calls, key_by: user, quota: 1000, per: month, by_plan: {pro: 2000000}}")[0]
+	const limit = "{name: calls, key_by: user, quota: 1000, per: month, by_plan: {pro: 2000000}, strict: false}"
+	node := startThreeWithLimit(t, limit)[0]
 	small := nodetest.TokenWith(t, map[string]any{"sub": "ann"})
 	large := nodetest.TokenWith(t, map[string]any{"sub": "ann", "plan": "pro"})
 
@@ -115,8 +134,8 @@ func TestQuotaKeepsItsCountAcrossTheThresholdForWriteBehind(t *testing.T) {
 	nodetest.WaitForLog(t, node, `"limit_source":"write_behind"`)
 }
 
-// Unless the file says otherwise, a rate is strict below 20 a second, and a quota below a million. Each plan is judged
-// by its own number. Neither an unlimited plan nor a concurrency limit is ever strict.
+// Unless the file says otherwise, a rate is strict below 20 a second, and a quota always. Each plan is judged by its
+// own rate. Neither an unlimited rate nor a concurrency limit is ever strict.
 func TestAdminAPISaysForWhomALimitIsStrict(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
@@ -128,7 +147,8 @@ func TestAdminAPISaysForWhomALimitIsStrict(t *testing.T) {
 		{rateLimit: "{rps: 100, by_plan: {pro: 10}}", wantStrictForPro: true},
 		{rateLimit: "{rps: 10, by_plan: {pro: 5}, strict: false}"},
 		{rateLimit: "{rps: 10, by_plan: {pro: unlimited}, strict: true}", wantStrict: true},
-		{rateLimit: "{quota: 10, per: day, by_plan: {pro: unlimited}}", wantStrict: true},
+		{rateLimit: "{quota: 10, per: day, by_plan: {pro: unlimited}}", wantStrict: true, wantStrictForPro: true},
+		{rateLimit: "{quota: 10, per: day, by_plan: {pro: unlimited}, strict: false}"},
 		{rateLimit: "{concurrency: 1, by_plan: {pro: 2}}"},
 	}
 	for _, test := range tests {

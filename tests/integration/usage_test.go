@@ -193,8 +193,8 @@ func TestUsageIsExact(t *testing.T) {
 			time.Since(lastRequest).Round(time.Second), len(billed.sent["previous"]), len(billed.sent["current"]))
 	}
 
-	// A quota of a million uses write-behind, so the nodes report late. Below that, Redis decides each request.
-	const limit = "{name: calls, key_by: user, quota: 1000000, per: day, time_zone: Test}"
+	// Write-behind is the harder case, because the nodes report late.
+	const limit = "{name: calls, key_by: user, quota: 1000000, per: day, time_zone: Test, strict: false}"
 	t.Run("one Redis", func(t *testing.T) {
 		t.Parallel()
 		harness.RequireRealRedis(t, "exact usage of 10,000 requests")

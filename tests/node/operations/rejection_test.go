@@ -196,9 +196,9 @@ plans: {default: [{quota: 9, per: day}]}`,
 			wantLimitKey:  "127.0.0.1," + hidden + ",127.0.0.1",
 		},
 		{
-			// Without Redis, a node admits 5 % of a quota, which is 2 of 40.
+			// Without Redis, one of 20 nodes admits 2 of a quota of 40.
 			name:     "quota without Redis",
-			sections: `redis: {addrs: ["127.0.0.1:1"]}`,
+			sections: `redis: {addrs: ["127.0.0.1:1"], min_nodes: 20}`,
 			route:    `{path: /x, upstream: "${UPSTREAM}", rate_limit: {quota: 40, per: month}}`,
 			provoke:  sendGets(3),
 

@@ -125,8 +125,8 @@ routes:
 func TestQuotaBillsNothingThatARateRejects(t *testing.T) {
 	t.Parallel()
 	for name, quota := range map[string]string{
-		"write-behind": `{name: calls, key_by: "header:X-Team", quota: 1000000, per: month}`,
-		"strict":       `{name: calls, key_by: "header:X-Team", quota: 1000000, per: month, strict: true}`,
+		"write-behind": `{name: calls, key_by: "header:X-Team", quota: 1000000, per: month, strict: false}`,
+		"strict":       `{name: calls, key_by: "header:X-Team", quota: 1000000, per: month}`,
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, respondOK, func(b *bubble) {
@@ -283,7 +283,7 @@ routes:
 	})
 }
 
-// After the first request, the node decides about a quota of a million or more alone. The strict rate always needs
+// After the first request, the node decides about a quota with write-behind alone. The strict rate always needs
 // Redis, and the one limit_source in the log must say so. The long timeout_ms plays no part.
 func TestLogSaysThatRedisWasCalledForARateBesideAQuota(t *testing.T) {
 	t.Parallel()
@@ -295,7 +295,7 @@ routes:
     upstream: "${UPSTREAM}"
     timeout_ms: 600000
     rate_limit:
-      - {name: calls, key_by: "header:X-Team", quota: 1000000, per: month}
+      - {name: calls, key_by: "header:X-Team", quota: 1000000, per: month, strict: false}
       - {name: shared, key_by: global, rps: 100, strict: true}
 `)
 

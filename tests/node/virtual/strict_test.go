@@ -9,9 +9,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// A strict limit asks Redis about each request. That is the default below 20 requests a second, and for quotas below a
-// million. Otherwise, the node decides alone: with leased tokens for a rate, and by reporting later for a quota.
-func TestSmallLimitsAreStrictByDefault(t *testing.T) {
+// A strict limit asks Redis about each request. That is the default below 20 requests a second, and for every quota.
+// Otherwise, the node decides alone: with leased tokens for a rate, and by reporting later for a quota.
+func TestQuotasAndSmallRatesAreStrictByDefault(t *testing.T) {
 	t.Parallel()
 	tests := []struct{ limit, wantSource string }{
 		{`{rps: 19}`, "redis"},
@@ -21,11 +21,13 @@ func TestSmallLimitsAreStrictByDefault(t *testing.T) {
 		{`{rps: 20, strict: true}`, "redis"},
 		{`{rate: 1199, per: minute}`, "redis"},
 		{`{rate: 1200, per: minute}`, "lease"}, // 20 a second
-		{`{quota: 999999, per: day}`, "redis"},
-		{`{quota: 999999, per: day, strict: false}`, "write_behind"},
-		{`{quota: 1000000, per: day}`, "write_behind"},
-		{`{quota: 1000000, per: day, strict: true}`, "redis"},
-		{`{quota: unlimited, per: day}`, "write_behind"},
+		{`{quota: 1000, per: day}`, "redis"},
+		{`{quota: 1000, per: day, strict: false}`, "write_behind"},
+		{`{quota: 100000000000, per: day}`, "redis"},
+		{`{quota: 1000000, per: day, shadow: true}`, "redis"},
+		{`{quota: 1000000, per: day, on_redis_down: open}`, "redis"},
+		{`{quota: unlimited, per: day}`, "redis"},
+		{`{quota: unlimited, per: day, strict: false}`, "write_behind"},
 	}
 	for _, test := range tests {
 		t.Run(testutil.CaseName(test.limit), func(t *testing.T) {

@@ -28,8 +28,7 @@
 //
 //  6. No node admits a request beyond what it knows to be used. When Redis decides, the node and Redis both know the
 //     higher of their counts, also after a loss of data.
-//  7. A node that cannot reach Redis admits at most its lease and a third of what else it knows to be left. Of a
-//     quota, it admits one request, whenever it has read it, and the tokens that it has not refunded yet.
+//  7. A node that cannot reach Redis admits at most its lease and a third of what else it knows to be left.
 //  8. Redis grants no more permits than the limit, and a node that decides alone no more than a third.
 //  9. The first request of a caller is admitted.
 //  10. A quota is called exceeded only if it may be used up. Otherwise the code is quota-unavailable, with

@@ -8,7 +8,7 @@ import (
 
 const (
 	nodeCount = 3
-	// tokens is the quota and the burst. 5 % of it is less than a request per node.
+	// tokens is the quota and the burst.
 	tokens  = 30
 	permits = 6
 )
@@ -41,7 +41,6 @@ type account struct {
 type view struct {
 	used      int  // tokens that the node knows to be used, at least
 	leased    int  // tokens of a rate that it may hold. Redis has charged them, so they are not shared
-	refunds   int  // requests that it has rejected alone since Redis last decided. Redis may have charged them
 	share     int  // requests that it may still admit, if isSharing
 	isSharing bool // whether it has decided alone since Redis has become unreachable
 
@@ -113,9 +112,6 @@ func (c *limitChecker) decide(d decision) (violation string) {
 	a.requests++
 	if d.source == "unknown" || d.source == "local" {
 		a.uncertain++
-		if d.result != "admitted" {
-			v.refunds++
-		}
 	}
 	if d.source == "unknown" {
 		return ""
@@ -142,7 +138,6 @@ func (a *account) takeToken(d decision, v *view, kind string, mayReachRedis bool
 	if d.source == "redis" {
 		a.inRedis = max(a.inRedis, v.used)
 		v.used = a.inRedis
-		v.refunds = 0
 	}
 	if d.result != "admitted" {
 		return ""
@@ -154,9 +149,6 @@ func (a *account) takeToken(d decision, v *view, kind string, mayReachRedis bool
 		if !v.isSharing {
 			v.share = v.leased + (limit-v.used-v.leased+nodeCount-1)/nodeCount
 			v.isSharing = true
-			if kind == "quota" {
-				v.share = min(v.share, 1+v.refunds)
-			}
 		}
 		v.share--
 		if v.share < 0 && violation == "" {

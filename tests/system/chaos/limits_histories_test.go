@@ -8,7 +8,7 @@ import (
 
 // The checker of limits must find each broken rule from 6 to 10 in doc.go, and raise no false alarm. There
 // are three nodes, the quota and the burst are 30, and there are 6 permits. The share of a node without Redis is
-// one request of the quota (a third of 5 %, rounded up), a third of what is left of the burst, or 2 permits.
+// a third of what it knows to be left of the quota or the burst, rounded up, or 2 permits.
 func TestLimitChecker(t *testing.T) {
 	const (
 		usedUp = "tokens are used"
@@ -54,34 +54,34 @@ func TestLimitChecker(t *testing.T) {
 			want: usedUp,
 		},
 		{
-			name: "a node alone admits one request of a known caller's quota",
+			name: "a node alone admits a third of what is left of a quota",
 			history: `
 				12x g1 decides quota redis admitted
 				redis stops
-				2x g1 decides quota local admitted`,
+				7x g1 decides quota local admitted`,
 			want: share,
 		},
 		{
 			// Only g1 has seen the caller, so g2 cannot know that the quota is used up.
-			name: "a node alone admits one request of an unknown caller's quota",
+			name: "a node alone admits a third of an unknown caller's quota",
 			history: `
 				30x g1 decides quota redis admitted
 				redis stops
-				2x g2 decides quota local admitted`,
+				11x g2 decides quota local admitted`,
 			want: share,
 		},
 		{
 			name: "a node behind a cut link is alone",
 			history: `
 				g1 loses-link redis
-				2x g1 decides quota local admitted`,
+				11x g1 decides quota local admitted`,
 			want: share,
 		},
 		{
 			name: "a node is alone while Redis hangs",
 			history: `
 				redis pauses
-				2x g1 decides quota local admitted`,
+				11x g1 decides quota local admitted`,
 			want: share,
 		},
 		{
@@ -123,10 +123,10 @@ func TestLimitChecker(t *testing.T) {
 			name: "a node that restarts gets its share again",
 			history: `
 				redis stops
-				1x g1 decides quota local admitted
+				10x g1 decides quota local admitted
 				g1 stops
 				g1 starts
-				1x g1 decides quota local admitted`,
+				10x g1 decides quota local admitted`,
 		},
 		{
 			// Redis is reachable and only late, so no share applies.
@@ -135,22 +135,12 @@ func TestLimitChecker(t *testing.T) {
 				20x g1 decides quota local admitted`,
 		},
 		{
-			// The first decision is local although Redis runs: its reply was late. The share in the outage is still 1.
-			name: "a late reply before the outage does not add to the share",
+			// The first decisions are local although Redis runs: their replies were late. A third of the other 27 is 9.
+			name: "late replies before the outage do not add to the share",
 			history: `
-				1x g1 decides quota local admitted
+				3x g1 decides quota local admitted
 				redis stops
-				2x g1 decides quota local admitted`,
-			want: share,
-		},
-		{
-			// Redis may have charged the rejected request, so the share is 2 instead of 1.
-			name: "a pending refund adds only one token to the share",
-			history: `
-				1x g1 decides quota local admitted
-				1x g1 decides quota local quota-unavailable 5
-				redis stops
-				3x g1 decides quota local admitted`,
+				10x g1 decides quota local admitted`,
 			want: share,
 		},
 		{
@@ -215,7 +205,7 @@ func TestLimitChecker(t *testing.T) {
 				redis lags
 				redis stops
 				redis fails-over
-				2x g1 decides quota local admitted`,
+				11x g1 decides quota local admitted`,
 		},
 		{
 			name: "Redis must not grant more permits than the limit",

@@ -88,8 +88,8 @@ routes:
     require: {claims: {role: a}}
     respond: {body: "0"}
 
-  # A route for each kind of limit. The rate has leases. The quota is strict, because it is too small for write-behind
-  # anyway; package accuracy tests that under faults.
+  # A route for each kind of limit. The rate has leases. The quota is strict; package accuracy tests write-behind
+  # under faults.
   - path: /quota
     respond: {body: "0"}
     rate_limit: {name: quota, key_by: "header:X-Caller", quota: %[1]d, per: day}

@@ -27,7 +27,8 @@ func billExperiments() []experiment {
 	list := []experiment{
 		{name: "no fault", isQuick: true, run: exactBills(func(*testbed) {})},
 		{name: "a rolling restart", run: exactBills(restartEachNode)},
-		{name: "each node crashes", run: billsAfterCrashes},
+		// With write-behind, each node may lose a little more than a second of its own requests.
+		{name: "each node crashes", run: billsAfterCrashes(billRate * 11 / 10)},
 		{name: "Redis with AOF is killed twice", redisArgs: withAOF, run: exactBills(killRedisTwice)},
 		{name: "each shard with AOF is killed", masters: 3, redisArgs: withAOF, run: exactBills(killEachShard)},
 		{name: "a Sentinel failover", sentinels: true, run: exactBills(killMaster)},
@@ -39,7 +40,7 @@ func billExperiments() []experiment {
 	}
 
 	strict := []experiment{
-		{name: "each node crashes", run: billsAfterCrashes},
+		{name: "each node crashes", run: billsAfterCrashes(0)},
 		{name: "a Sentinel failover", sentinels: true, run: exactBills(killMaster)},
 		{name: "a third of the replies are lost", relays: true, run: exactBills(faultyNetwork(harness.MidReply, .33))},
 	}
@@ -77,16 +78,17 @@ func exactBills(fault func(*testbed)) func(*testbed) {
 	return func(bed *testbed) { bed.compareBills(bed.serveDuring(fault), 0) }
 }
 
-// billsAfterCrashes allows each node to lose a little more than a second of its own requests.
-func billsAfterCrashes(bed *testbed) {
-	served := bed.serveDuring(func(bed *testbed) {
-		for i := range size {
-			bed.Nodes[i].Kill()
-			bed.StartNode(i)
-			time.Sleep(billDelay)
-		}
-	})
-	bed.compareBills(served, billRate*11/10)
+// billsAfterCrashes returns an experiment that kills each node in turn, and may leave this many requests unbilled.
+func billsAfterCrashes(mostUnbilled int) func(*testbed) {
+	return func(bed *testbed) { bed.compareBills(bed.serveDuring(killEachNode), mostUnbilled) }
+}
+
+func killEachNode(bed *testbed) {
+	for i := range size {
+		bed.Nodes[i].Kill()
+		bed.StartNode(i)
+		time.Sleep(billDelay)
+	}
 }
 
 func restartEachNode(bed *testbed) {

@@ -64,8 +64,7 @@ func (bed *testbed) loseRedis(path string) {
 // outageExperiments measure what callers get while no node reaches Redis.
 func outageExperiments() []experiment {
 	const quota = 600
-	const allowance = quota * 5 / 100 // what all nodes together may admit of a caller without Redis
-	const retryAfter = 5              // seconds, while a quota cannot be checked
+	const retryAfter = 5 // seconds, while a quota cannot be checked
 	const monthly = `
 routes:
   - path: "/quota"
@@ -87,8 +86,8 @@ routes:
 				harness.WaitForMembers(bed.TB, bed.Nodes)
 				bed.loseRedis("/quota")
 
-				admitted := bed.send(quota, "/quota", "ann", allNodes...)
-				bed.addCount("admitted without Redis", admitted, within(size, allowance))
+				admitted := bed.send(quota+30, "/quota", "ann", allNodes...)
+				bed.addCount("admitted without Redis", admitted, exactly(quota))
 				bed.addRejection("/quota", "ann", "quota-unavailable", exactly(retryAfter))
 			},
 		},
@@ -99,7 +98,7 @@ routes:
 routes:
   - path: "/quota"
     upstream: "${UPSTREAM}"
-    rate_limit: [{name: quota, key_by: "header:X-Caller", quota: 600, per: month, strict: false}]
+    rate_limit: [{name: quota, key_by: "header:X-Caller", quota: 600, per: month}]
   - path: "/closed"
     upstream: "${UPSTREAM}"
     rate_limit: [{name: closed, key_by: "header:X-Caller", quota: 600, per: month, on_redis_down: closed}]
@@ -111,15 +110,15 @@ routes:
 				bed.loseRedis("/quota")
 
 				admitted := bed.send(quota, "/quota", "known", allNodes...)
-				bed.addCount("admitted of a caller with 300 left", admitted, within(allowance-size, allowance))
+				bed.addCount("admitted of a caller with 300 left", admitted, within(quota/2-size, quota/2+size))
 				bed.addRejection("/quota", "known", "quota-unavailable", exactly(retryAfter))
 
 				admitted = bed.send(30, "/quota", "used up", nodeA)
 				bed.addCount("admitted of a quota that the node knows to be used up", admitted, exactly(0))
 				bed.addRejection("/quota", "used up", "quota-exceeded", atLeast(1))
 
-				admitted = bed.send(quota, "/quota", "new", allNodes...)
-				bed.addCount("admitted of a new caller", admitted, within(allowance-size, allowance))
+				admitted = bed.send(quota+30, "/quota", "new", allNodes...)
+				bed.addCount("admitted of a new caller", admitted, exactly(quota))
 
 				admitted = bed.send(30, "/closed", "new", allNodes...)
 				bed.addCount("admitted with `on_redis_down: closed`", admitted, exactly(0))
@@ -140,7 +139,7 @@ routes:
 
 				bed.loseRedis("/quota")
 				used += bed.send(quota, "/quota", "ann", allNodes...)
-				bed.addCount("admitted beyond the quota", used-quota, within(0, allowance))
+				bed.addCount("admitted beyond the quota", used-quota, within(0, 2*quota/size))
 
 				bed.Redis.Start()
 				bed.WaitForRedis()
@@ -175,7 +174,7 @@ routes:
 }
 
 // stickyCallers measures what callers who use only one node get without Redis: their whole rate limit, but only that
-// node's third of a quota's allowance and of the permits.
+// node's third of what is left of a quota, and of the permits.
 func stickyCallers(bed *testbed) {
 	end, _ := bed.stream()
 	defer close(end)
@@ -223,8 +222,8 @@ func stickyCallers(bed *testbed) {
 	admitted := bed.send(180, "/hourly", "round robin", allNodes...)
 	bed.addCount("60 per hour, round robin: admitted by all nodes", admitted, within(50, 63))
 
-	admitted = bed.send(60, "/quota", "steady", nodeA)
-	bed.addCount("quota of 600: admitted, a third of 5 % less what was unreported", admitted, within(8, 10))
+	admitted = bed.send(420, "/quota", "steady", nodeA)
+	bed.addCount("quota with 420 left: admitted, a third less what was unreported", admitted, within(138, 140))
 
 	endOfHeld, _ := bed.stream()
 	defer close(endOfHeld)

@@ -241,8 +241,9 @@ routes:
 				bed.RedisRelays[nodeC].SetFault(harness.Hang, 1)
 				after := bed.offer(quotaLoad, 7*time.Second, "ann", allNodes...)
 
-				// Without Redis, the node may admit its third of 5 % of the quota, which the others do not know.
-				most := 1 + (quotaSize*.05/size+1)/float64(left)
+				// Without Redis, the node may admit its third of what was left, which the others do not know. Its last
+				// reply can be old by the 1/64 of write-behind.
+				most := 1 + (1+1.0/64)/size
 				ratio := float64(after) / float64(left)
 				bed.addRow("admitted / what was left", ratio, within(.97, most), "%d of %d", after, left)
 			},

@@ -36,9 +36,9 @@ func measureQuotas(tb testing.TB, env *benchenv.Env, report *results.Report) (fa
 		s := size{nodes: 1, routes: defaultRoutes, users: row.users, rate: defaultRate, userLimit: userLimit}
 		s.chooseUser = func(int) int { return rand.IntN(row.users) }
 
-		s.quota = monthlyQuota
+		s.quota = monthlyQuota + ", strict: false"
 		writeBehind := measureSize(tb, env, s)
-		s.quota = monthlyQuota + ", strict: true"
+		s.quota = monthlyQuota
 		strict := measureSize(tb, env, s)
 
 		ratio := (writeBehind.cpu + writeBehind.redisCPU) / (strict.cpu + strict.redisCPU)

@@ -29,6 +29,10 @@ routes:
     rate_limit:
       - {name: searches, key_by: user, quota: 5, per: month, by_plan: {pro: 100, vip: 1000000}}
       - {name: candidate, key_by: user, rate: 30, per: day, shadow: true}
+  - path: /lookup
+    respond: {}
+    auth_required: true
+    rate_limit: {key_by: user, rps: 5, by_plan: {vip: 20}}
 `,
 	}.YAML())
 	node.Token = adminToken
@@ -50,8 +54,8 @@ routes:
 	p.waitFor("the refusal in words", has("#refusals", "<b>initech</b>: monthly quota used up"))
 	// The rate of the plan default belongs to no route, so it must not get a row there.
 	p.waitFor("no plan among the routes", "!"+has("#routes", "plan default"))
-	// A quota is strict only below a million, and vip has exactly that.
-	p.waitFor("for whom the quota is strict", has("#routes", "strict except for vip"))
+	// A rate is strict only below 20 a second, and vip has exactly that.
+	p.waitFor("for whom the rate is strict", has("#routes", "strict except for vip"))
 
 	const listings = `performance.getEntriesByType("resource").filter((r) => r.name.includes("/usage?")).length`
 	if got := p.eval[int](listings); got != 0 {

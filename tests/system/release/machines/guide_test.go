@@ -20,7 +20,7 @@ var guide = harness.Path("docs/operate/systemd.md")
 
 const (
 	domain = "api.example.com"
-	quota  = 180 // small enough to be exact. Without Redis, each gateway admits a third of 5 %: 3
+	quota  = 180
 )
 
 // deployment is the running setup of the guide.
@@ -66,7 +66,7 @@ func testThreeMachines(t *testing.T) {
 	master.cutPower()
 	failedAt := time.Now()
 
-	const duringFailover = 3 // that share: 5 % of 180, divided by three gateways
+	const duringFailover = 3 // arbitrary, within that share
 	for range duringFailover {
 		cluster.checkStatus(third, "ann", http.StatusOK)
 	}
