@@ -27,44 +27,40 @@ routes:
 
 	// Each case replaces the first "from" in the file by "to". want matches the only warning about customers.
 	tests := []struct{ name, from, to, want string }{
-		// These changes keep every count and every plan. A quota is counted under its name or else under its route's,
-		// and redis.key_prefix defaults to cluster.label.
+		// These changes keep every count and every plan. redis.key_prefix defaults to cluster.label.
 		{name: "number", from: "quota: 30", to: "quota: unlimited"},
 		{name: "new quota", from: "rps: 5", to: "quota: 5, per: day"},
 		{name: "new plan", from: "team: []", to: "team: []\n  gold: {quota: 99, per: day}"},
 		{name: "number for a plan", from: "per: month", to: "per: month, by_plan: {pro: 99}"},
 		{name: "path of a named quota", from: "/named", to: "/other"},
 		{name: "path of a named route", from: "/orders", to: "/other"},
+		{name: "path of an unnamed route", from: "/unnamed", to: "/other"},
+		{name: "name of a route", from: "shop", to: "other"},
 		{name: "name of a rate", from: "speed", to: "other"},
 		{name: "default time zone written out", from: "per: month", to: "per: month, time_zone: UTC"},
 		{name: "default prefix written out", from: "redis: {", to: "redis: {key_prefix: one, "},
 
 		{name: "name of a plan", from: "pro:", to: "business:", want: "the plan pro is removed or renamed: .* default"},
-		{
-			name: "name of a quota",
-			from: "calls",
-			to:   "other",
-			want: "the count of the quota calls ends: .* starts at 0",
-		},
-		{name: "name of a global quota", from: "total", to: "other", want: "the count of the quota total ends"},
+		{name: "name of a quota", from: "calls", to: "other", want: "the quota calls gets another name: .* overrides"},
 		{
 			name: "name from a variable",
 			from: `name: "${SECRET}"`,
 			to:   "name: other",
-			want: `the count of the quota \$\{SECRET\} ends`,
+			want: `the quota \$\{SECRET\} gets another name`,
 		},
-		{name: "period", from: "per: month", to: "per: day", want: "the count of the quota calls ends"},
+		{name: "period", from: "per: month", to: "per: day", want: "the count of the quota calls ends: .* starts at 0"},
 		{
-			name: "path",
-			from: "/unnamed",
-			to:   "/other",
+			name: "period of a quota without a name",
+			from: "quota: 40, per: day",
+			to:   "quota: 40, per: week",
 			want: `the count of the quota in the old routes\[1\].rate_limit ends`,
 		},
 		{
-			name: "name of a route",
-			from: "shop",
-			to:   "other",
-			want: `the count of the quota in the old routes\[2\].rate_limit ends`,
+			name: "two routes that could keep one count",
+			from: `{path: "/unnamed/${SECRET}", rate_limit: {quota: 40, per: day}}`,
+			to: "{path: /x, rate_limit: {quota: 40, per: day}}\n" +
+				"  - {path: /y, rate_limit: {quota: 40, per: day}}",
+			want: `a node refuses the new file: routes\[2\].rate_limit.* and routes\[1\].rate_limit could both`,
 		},
 		{
 			name: "one of two plans", // without names, the quotas of default and pro share a count

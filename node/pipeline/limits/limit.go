@@ -69,17 +69,18 @@ type Values interface {
 	APIKeys() []byte
 }
 
-// newLimit compiles a limit. owner is the ID of its route or plan, and path is where it is in the configuration. claims
-// is [Set.Claims].
-func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
+// newLimit compiles a limit. path is where it is in the configuration, and claims is [Set.Claims].
+func newLimit(id, path string, c *config.RateLimit, claims []string) *Limit {
 	l := &Limit{
-		Limit:           c.Limit(owner),
+		Limit:           c.Limit(""),
 		Config:          c,
 		cost:            c.Tokens(),
 		numberClaim:     -1,
 		failureStatuses: c.FailureCodes(),
 		setting:         setting.Path(path),
 	}
+	l.ID = id
+
 	if _, claim, found := strings.Cut(c.NumberFrom, ":"); found {
 		l.numberClaim = slices.Index(claims, claim)
 	}
@@ -99,7 +100,7 @@ func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 
 	l.unit = unitOf(l)
 	l.errExceeded = l.problem().Because("%w", l.describe())
-	l.compileByPlan(owner, claims)
+	l.compileByPlan(claims)
 	return l
 }
 

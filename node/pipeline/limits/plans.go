@@ -101,7 +101,7 @@ func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 
 		for i := range plans[name] {
 			c := &plans[name][i]
-			l := newLimit(c.OwnerInPlan(name), check.Element("plans."+name, i, len(plans[name])), c, s.Claims)
+			l := s.compileLimit(c.OwnerInPlan(name), check.Element("plans."+name, i, len(plans[name])), c)
 			s.makeNameUnique(l, s.Plans[name])
 			s.Plans[name] = append(s.Plans[name], l)
 			s.ofPlans = append(s.ofPlans, l)
@@ -113,8 +113,8 @@ func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 // planSeparator joins the ID of a limit and a plan whose callers have buckets of their own, as in name:search@pro.
 const planSeparator = "@"
 
-// compileByPlan compiles a limit for each entry of by_plan. owner and claims are the arguments of [newLimit].
-func (l *Limit) compileByPlan(owner string, claims []string) {
+// compileByPlan compiles a limit for each entry of by_plan. claims is [Set.Claims].
+func (l *Limit) compileByPlan(claims []string) {
 	l.byPlan = map[string]*Limit{}
 
 	for plan := range l.Config.ByPlan {
@@ -123,7 +123,7 @@ func (l *Limit) compileByPlan(owner string, claims []string) {
 			continue
 		}
 
-		own := newLimit(owner, string(l.setting), l.Config.ForPlan(plan), claims)
+		own := newLimit(l.ID, string(l.setting), l.Config.ForPlan(plan), claims)
 		own.parent = l
 		own.plan = plan
 		own.errExceeded = own.problem().Because("%w", own.describe())

@@ -11,6 +11,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits/quotaid"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
@@ -31,6 +32,7 @@ type Set struct {
 	byName    map[string]*Limit // the limits in All, by their labels and IDs, and by the IDs of their byIP fallbacks
 	ofRoutes  map[string]*Limit // the named limits of routes, by their names
 	names     map[string]bool   // see [config.Config.LimitNames]
+	ids       assignedIDs
 	addresses *clientip.Resolver
 	hasRedis  bool
 
@@ -58,13 +60,16 @@ type Route struct {
 }
 
 // NewSet compiles the global limits and the plans. addresses decides which addresses count as one client. overrides
-// can be nil.
-func NewSet(cfg *config.Config, addresses *clientip.Resolver, overrides *exceptions.List) *Set {
+// can be nil. quotas is a result of [quotaid.Table.Assign]; without it, all quotas count under their default IDs.
+func NewSet(
+	cfg *config.Config, addresses *clientip.Resolver, overrides *exceptions.List, quotas ...quotaid.Quota,
+) *Set {
 	s := &Set{
 		Claims:     cfg.LimitClaims(),
 		byName:     map[string]*Limit{},
 		ofRoutes:   map[string]*Limit{},
 		names:      cfg.LimitNames(),
+		ids:        newAssignedIDs(quotas),
 		addresses:  addresses,
 		hasRedis:   cfg.Redis.Enabled(),
 		exceptions: overrides,
@@ -73,7 +78,7 @@ func NewSet(cfg *config.Config, addresses *clientip.Resolver, overrides *excepti
 
 	for i := range cfg.GlobalRateLimit {
 		path := check.Element("global_rate_limit", i, len(cfg.GlobalRateLimit))
-		s.Global = append(s.Global, newLimit("global", path, &cfg.GlobalRateLimit[i], s.Claims))
+		s.Global = append(s.Global, s.compileLimit("global", path, &cfg.GlobalRateLimit[i]))
 	}
 	s.compilePlans(cfg.Plans)
 	s.compilePlanRules(cfg.PlanRules)
@@ -81,9 +86,9 @@ func NewSet(cfg *config.Config, addresses *clientip.Resolver, overrides *excepti
 	return s
 }
 
-// AddRoute compiles the limits of a route. Its buckets survive a reload as long as the route keeps its name, or its id
-// if it has no name. setting is where the route is in the configuration, such as routes[2]. If the route is a variant
-// of another route, base is that route, and the variant shares its limits and buckets. Otherwise base is nil.
+// AddRoute compiles the limits of a route. Their default IDs begin with the route's name, or with id if it has no name.
+// setting is where the route is in the configuration, such as routes[2]. If the route is a variant of another route,
+// base is that route, and the variant shares its limits and buckets. Otherwise base is nil.
 func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route {
 	if c.Name != "" {
 		id = "route:" + c.Name
@@ -109,7 +114,7 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 	// Add the route's own limits. A plain rate per address replaces the built-in rate for failed authentications.
 	for i := range c.RateLimits {
 		path := check.Element(setting+".rate_limit", i, len(c.RateLimits))
-		l := newLimit(id, path, &c.RateLimits[i], s.Claims)
+		l := s.compileLimit(id, path, &c.RateLimits[i])
 		s.makeNameUnique(l, slices.Concat(r.All, r.OfPlans))
 		r.All = append(r.All, l)
 		if l.Config.Name != "" {
@@ -142,6 +147,12 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 	r.countsFailures = slices.ContainsFunc(possible, (*Limit).countsFailures)
 	r.clientKeys = clientKeys(possible)
 	return r
+}
+
+// compileLimit compiles a limit. owner is the ID of its route or plan, and path is where it is in the configuration.
+func (s *Set) compileLimit(owner, path string, c *config.RateLimit) *Limit {
+	id, c := s.ids.apply(owner, c)
+	return newLimit(id, path, c, s.Claims)
 }
 
 // makeNameUnique adds a number to the default name of a limit, as in user-2, if that name is taken: by the
@@ -205,6 +216,9 @@ func (s *Set) add(l *Limit) {
 // find returns the limit with this name or ID, or nil. isAnonymous means that the ID is that of its byIP fallback.
 func (s *Set) find(name string) (_ *Limit, isAnonymous bool) {
 	l := s.byName[name]
+	if quota := s.ids.byDefaultID[name]; l == nil && quota != nil {
+		l = s.byName[quota.ID]
+	}
 	return l, l != nil && name == l.byIP.ID
 }
 

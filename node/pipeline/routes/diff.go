@@ -1,20 +1,27 @@
 package routes
 
 import (
-	"fmt"
 	"reflect"
 	"strconv"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits/quotaid"
 )
 
-// Diff returns what changes if next replaces old. To [config.Config.Diff], it adds what happens to the counts of
-// quotas, which depends on the IDs of the compiled limits, and which upstreams gain or lose the users' JWTs.
+// Diff returns what changes if next replaces old. To [DiffSettings], it adds what happens to the counts of quotas.
 func Diff(old, next *config.Config) config.Difference {
+	d := DiffSettings(old, next)
+	d.AffectsCustomers = append(d.AffectsCustomers, diffQuotas(old, next)...)
+	return d
+}
+
+// DiffSettings is [Diff] for a node, which knows better where its quotas count. To [config.Config.Diff], it adds which
+// upstreams gain or lose the users' JWTs.
+func DiffSettings(old, next *config.Config) config.Difference {
 	d := old.Diff(next)
-	d.AffectsCustomers = append(d.AffectsCustomers, quotasOf(old).Diff(quotasOf(next))...)
 	diffForwardJWT(&d, old, next)
 	return d
 }
@@ -66,14 +73,18 @@ func diffForwardJWT(d *config.Difference, old, next *config.Config) {
 	}
 }
 
-// quotasOf compiles only the limits, so it needs neither a node nor the configuration's secrets.
-func quotasOf(cfg *config.Config) *limits.Quotas {
-	set := limits.NewSet(cfg, nil, nil)
-	byRoute := map[string]*limits.Route{}
-	for i := range cfg.Routes {
-		route := &cfg.Routes[i]
-		id := routeID(route)
-		byRoute[id] = set.AddRoute(route, id, fmt.Sprintf("routes[%d]", i), nil)
+// DescribeQuotas returns the quotas of a configuration; see [limits.DescribeQuotas].
+func DescribeQuotas(cfg *config.Config) []quotaid.Quota { return limits.DescribeQuotas(cfg, routeID) }
+
+// diffQuotas returns what happens to the counts of quotas on a node that has run only old.
+func diffQuotas(old, next *config.Config) []string {
+	var table quotaid.Table
+	now := time.Now()
+	before, _ := table.Assign(nil, DescribeQuotas(old), now) // nothing is ambiguous in an empty table
+
+	after, err := table.With(before, now).Assign(nil, DescribeQuotas(next), now)
+	if err != nil {
+		return []string{"a node refuses the new file: " + err.Error()}
 	}
-	return set.Quotas(cfg, byRoute)
+	return quotaid.Diff(before, after)
 }

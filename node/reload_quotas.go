@@ -1,0 +1,128 @@
+package node
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits/quotaid"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
+)
+
+// compile compiles a configuration with the IDs under which its quotas count. It changes nothing that is in use.
+func (r *reloader) compile(cfg *config.Config) (*routes.Snapshot, assignment, error) {
+	described := routes.DescribeQuotas(cfg)
+	if len(described) > 0 {
+		r.quotaIDs.sync(context.Background(), r.mayReachRedis())
+	}
+
+	assigned, err := r.quotaIDs.assign(described)
+	if err != nil {
+		return nil, assignment{}, err
+	}
+
+	snapshot, err := r.node.pipeline.Compile(cfg, assigned.quotas...)
+	return snapshot, assigned, err
+}
+
+// mayReachRedis reports whether a call to Redis is worth waiting for. A starting node does not know yet, so it tries.
+func (r *reloader) mayReachRedis() bool {
+	return r.node.pipeline.Snapshot() == nil || r.node.limiter.Mode() != limiter.ModeLocal
+}
+
+// recordQuotas stores the IDs of the quotas. Call it before anything is counted under them.
+func (r *reloader) recordQuotas(assigned assignment) {
+	r.quotas = assigned
+	r.quotaIDs.record(assigned)
+
+	if len(assigned.quotas) > 0 || len(assigned.previous) > 0 {
+		r.quotaIDs.sync(context.Background(), r.mayReachRedis())
+	}
+}
+
+// logQuotaEdits logs what a configuration does to the counts of the quotas that it replaces.
+func (r *reloader) logQuotaEdits(replaced, quotas []quotaid.Quota) {
+	log := r.node.log.With().Int("loads", r.loads).Logger()
+
+	for _, warning := range quotaid.Diff(replaced, quotas) {
+		log.Warn().Str("warning", warning).Msg("config change affects customers")
+	}
+
+	defaultIDs := map[string]string{}
+	for _, q := range replaced {
+		defaultIDs[q.ID] = q.DefaultID
+	}
+	for _, q := range quotas {
+		if former, isKept := defaultIDs[q.ID]; isKept && former != q.DefaultID {
+			log.Info().Str("key", q.Setting).Msg("edited quota keeps its counts")
+		}
+	}
+}
+
+// followQuotaIDs keeps the IDs of the quotas equal to those of the other nodes, until ctx is canceled. It also restores
+// the table in a Redis that has lost it.
+func (r *reloader) followQuotaIDs(ctx context.Context) {
+	ticker := time.NewTicker(quotaIDsInterval)
+	defer ticker.Stop()
+
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		case <-r.quotaIDs.gossiped:
+		}
+
+		if !r.node.pipeline.Snapshot().Limits.HasQuota() {
+			continue
+		}
+
+		r.quotaIDs.sync(ctx, r.mayReachRedis())
+		if err := r.reassignQuotas(); err != nil {
+			r.node.log.Error().Err(err).Msg("cannot count quotas under the same IDs as the other nodes")
+		}
+	}
+}
+
+// reassignQuotas compiles the running configuration again if the table now has other IDs for its quotas. That happens
+// if the node has loaded it without knowing of an earlier edit.
+func (r *reloader) reassignQuotas() error {
+	if !r.mu.TryLock() {
+		return nil // a reload is assigning the IDs
+	}
+	defer r.mu.Unlock()
+
+	cfg := r.node.pipeline.Snapshot().Config
+	assigned, err := r.quotaIDs.assign(routes.DescribeQuotas(cfg))
+	if err != nil || assigned.isGuess {
+		return err
+	}
+
+	countsAlike := func(a, b quotaid.Quota) bool { return a.ID == b.ID && slices.Equal(a.KeyBy, b.KeyBy) }
+	hasChanged := !slices.EqualFunc(r.quotas.quotas, assigned.quotas, countsAlike)
+	if hasChanged {
+		snapshot, err := r.node.pipeline.Compile(cfg, assigned.quotas...)
+		if err != nil {
+			return err
+		}
+
+		r.node.pipeline.Use(snapshot)
+		select {
+		case <-r.node.started:
+			r.node.log.Warn().Msg("quotas now count under the IDs that the other nodes use; " +
+				"their usage lacks the requests that this node has admitted without knowing these IDs")
+		default: // it has admitted none yet
+		}
+	}
+
+	if r.quotas.isGuess {
+		r.logQuotaEdits(assigned.previous, assigned.quotas)
+	}
+	if r.quotas.isGuess || hasChanged {
+		r.quotas = assigned
+		r.quotaIDs.record(assigned) // the next sync stores it
+	}
+	return nil
+}
