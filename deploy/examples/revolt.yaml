@@ -3,7 +3,7 @@ server:
   port: 443
   http_port: 80
   tls:
-    acme: {domains: [chat.example.com], storage_dir: /var/lib/gateway}
+    acme: {domains: [chat.example.com]}
   builtin: {metrics: admin, docs: admin, openapi: admin}
 defaults: {preserve_host: true, prefix_redirects: true, max_body_bytes: 20971520}
 routes:

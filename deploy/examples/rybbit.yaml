@@ -3,7 +3,7 @@ server:
   port: 443
   http_port: 80
   tls:
-    acme: {domains: [analytics.example.com], storage_dir: /var/lib/gateway}
+    acme: {domains: [analytics.example.com]}
   builtin: {metrics: admin, docs: admin, openapi: admin}
 defaults: {preserve_host: true, compress: true}
 routes:

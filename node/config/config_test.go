@@ -184,17 +184,18 @@ func TestInvalidServerSection(t *testing.T) {
 	expectErrors(t, "server: {max_in_flight: -1}",
 		"server.max_in_flight: must be between 1 and 1000000, or unlimited, got -1")
 
-	// TLS and the port for plain HTTP. ACME stores certificates in Redis, which also takes cluster.secret_key. Only for
-	// a single node, storage_dir is enough.
+	// TLS and the port for plain HTTP. Several nodes share their ACME certificates in Redis, which also takes
+	// cluster.secret_key. A single node needs neither.
 	expectErrors(t, "server: {tls: {cert_file: a}}",
 		`server.tls.cert_file: must be set together with tls.key_file, got "a" and ""`)
 	expectErrors(t, "server: {tls: {cert_file: /absent, key_file: /absent}}",
 		"server.tls.cert_file: cannot use the certificate in /absent")
-	expectErrors(t, `server: {tls: {acme: {domains: [a.example]}}}`, "server.tls.acme: needs redis.addrs",
+	expectErrors(t, `{server: {tls: {acme: {domains: [a.example]}}}, redis: {addrs: ["redis:6379"]}}`,
 		"server.tls.acme: needs cluster.secret_key")
-	expectErrors(t, `server: {tls: {acme: {domains: ["*.example"]}}}`,
-		"server.tls.acme.domains[0]: must be a domain in lower case",
+	expectErrors(t, `{server: {tls: {acme: {domains: [a.example]}}}, redis: {min_nodes: 3}}`,
 		"server.tls.acme: needs redis.addrs", "server.tls.acme: needs cluster.secret_key")
+	expectErrors(t, `server: {tls: {acme: {domains: ["*.example"]}}}`,
+		"server.tls.acme.domains[0]: must be a domain in lower case")
 	expectErrors(t, `server: {port: 80, http_port: 80, tls: {acme: {domains: [a.example], storage_dir: /data}}}`,
 		"server.http_port: must differ from port, got 80")
 	expectErrors(t, `server: {http_port: 80}`, "server.http_port: needs tls.cert_file or tls.acme, "+

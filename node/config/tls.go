@@ -35,8 +35,8 @@ type ACME struct {
 	DirectoryURL string `yaml:"directory_url" needs:"domains"`
 	// CAFile contains PEM certificates that verify the ACME server. By default, the system roots are used.
 	CAFile string `yaml:"ca_file" is:"file" needs:"domains"`
-	// StorageDir has an encrypted copy of the certificates in Redis. Without Redis or cluster.secret_key, it is where a
-	// single node keeps its certificates and the account key.
+	// StorageDir is where a node keeps its certificates and the account key, or in a cluster a copy of those in Redis.
+	// The default is in the state directory.
 	StorageDir string `yaml:"storage_dir" is:"file" needs:"domains"`
 }
 
@@ -82,16 +82,20 @@ func (c *Config) validateACME() error {
 		return nil
 	}
 
+	// Several nodes must share their certificates, or each would order its own. Nodes can also share a Redis without
+	// gossip, so only storage_dir shows that a node with Redis is meant to keep its certificates to itself.
 	joinsOthers := slices.ContainsFunc(c.Cluster.Join, func(addr string) bool { return addr != "" })
-	if acme.StorageDir != "" && !joinsOthers {
+	mayHaveOthers := c.Redis.Enabled() || c.Redis.MinNodes > 1
+	isSingle := !joinsOthers && (!mayHaveOthers || acme.StorageDir != "")
+	if isSingle {
 		return nil
 	}
 
 	const path = "server.tls.acme"
 	return errors.Join(
-		check.If(!c.Redis.Enabled(), path, "needs redis.addrs or redis.url, because Redis keeps the certificates for "+
-			"all nodes, or storage_dir on a single node"),
+		check.If(!c.Redis.Enabled(), path, "needs redis.addrs or redis.url, through which several nodes share their "+
+			"certificates, because cluster.join is set or redis.min_nodes is above 1"),
 		check.If(len(c.Cluster.SecretKey) == 0,
-			path, "needs cluster.secret_key, which encrypts the private keys, or storage_dir on a single node"),
+			path, "needs cluster.secret_key, which encrypts the private keys that nodes share in Redis"),
 	)
 }

@@ -97,7 +97,7 @@ func TestProblemsOfNodes(t *testing.T) {
 	expectFindings(t, "an unwritable directory is listed once", View{Self: "one", Certificates: []acme.Status{
 		{Domain: "a", StorageFailure: "permission denied", Expires: time.Now().Add(time.Hour)},
 		{Domain: "b", StorageFailure: "permission denied", Expires: time.Now().Add(time.Hour)},
-	}}, "node one cannot keep certificates in server.tls.acme.storage_dir: permission denied")
+	}}, "node one cannot keep certificates on its disk: permission denied")
 }
 
 func TestProblemsOfBackends(t *testing.T) {

@@ -162,8 +162,8 @@ func (d *Directory) Unlock(_ context.Context, name string) error {
 	return nil
 }
 
-// NewEncryptedDirectory returns the [Options.Disk] of a node in a cluster. Several nodes can share the directory, which
-// the first write creates. It returns only the files that a cluster key decrypts.
+// NewEncryptedDirectory returns the [Options.Disk] of a node with a cluster key. Several nodes can share the directory,
+// which the first write creates. It returns only the files that a cluster key decrypts.
 func NewEncryptedDirectory(path string, keyring *sealed.Keyring) sealed.Store {
 	return sealed.Store{Values: NewDirectory(path), Keyring: keyring}
 }

@@ -5,8 +5,8 @@ import (
 	"context"
 )
 
-// This file imports the unencrypted certificates and the account that a node has left in storage_dir, before it shared
-// them through Redis.
+// This file imports the unencrypted certificates and the account that a node has left in its directory, before it had
+// a cluster key or shared them through Redis.
 //
 // Anybody who can write to the directory can make such files, without the cluster key. So they are read only at the
 // start, and only fill gaps: until Redis has shown that the cluster has nothing of its own, a plain certificate is just
@@ -59,7 +59,7 @@ func (m *Manager) importPlain(ctx context.Context, d *domainState) error {
 	}
 	m.syncWithDisk(ctx, d)
 	if d.certificate.Load() == nil { // otherwise, a node that shares the directory was faster
-		m.options.Log.Info().Str("domain", d.name).Msg("certificate imported from server.tls.acme.storage_dir")
+		m.options.Log.Info().Str("domain", d.name).Msg("certificate imported from an unencrypted file")
 		m.install(d, certificate)
 	}
 	return m.syncWith(ctx, m.store, d)
@@ -83,7 +83,7 @@ func (m *Manager) importAccount(ctx context.Context, d *domainState) error {
 	if err := m.adoptAccount(plain); err != nil {
 		return err
 	}
-	m.options.Log.Info().Msg("ACME account imported from server.tls.acme.storage_dir")
+	m.options.Log.Info().Msg("ACME account imported from an unencrypted file")
 	return m.syncAccount(ctx, m.store, d)
 }
 

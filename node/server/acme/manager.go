@@ -56,7 +56,7 @@ type Manager struct {
 
 	accountMu    sync.Mutex              // held while key, account and authority change
 	key          secret.String           // see Options.Key
-	account      atomic.Pointer[account] // nil on a single node, and while a cluster has none
+	account      atomic.Pointer[account] // nil without Options.IsCluster, and while a cluster has none
 	plainAccount atomic.Pointer[account] // found in Options.Plain, or nil
 
 	// order gets a new certificate from the authority. Tests replace it.
@@ -125,11 +125,12 @@ type Options struct {
 	Key    secret.String // the cluster key, or the key from [OpenDirectory]
 	Log    zerolog.Logger
 
-	// Disk is storage_dir, or nil. It keeps a copy of the certificates and the attempts, and its errors appear in
+	// Disk is a directory, or nil. It keeps a copy of the certificates and the attempts, and its errors appear in
 	// [Manager.Statuses]. For a node without Redis, it is the same as Values.
 	Disk sealed.Values
 
-	// IsCluster means that Values and Disk are encrypted, and also hold the account of the cluster.
+	// IsCluster means that Values and Disk are encrypted, and also hold the account of the cluster. A single node
+	// with a cluster key is a cluster of one.
 	IsCluster bool
 	// Plain is the directory of a cluster's Disk without the encryption, or nil. If a single node has left its account
 	// and certificates there, the cluster imports those that it lacks, and encrypts them.

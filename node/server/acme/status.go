@@ -19,7 +19,7 @@ type Status struct {
 	Failure string `json:"failure,omitempty"`
 	// NextAttempt is when a node orders again after the failure.
 	NextAttempt time.Time `json:"next_attempt,omitzero"`
-	// StorageFailure says why this node cannot keep the certificate in storage_dir.
+	// StorageFailure says why this node cannot keep the certificate on its disk.
 	StorageFailure string `json:"storage_failure,omitempty"`
 }
 

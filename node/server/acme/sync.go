@@ -41,7 +41,23 @@ func (m *Manager) syncWithDisk(ctx context.Context, d *domainState) {
 	}
 
 	if ctx.Err() == nil && d.diskFailure.set(err) {
-		m.options.Log.Error().Err(err).Str("domain", d.name).Msg("cannot use server.tls.acme.storage_dir")
+		m.options.Log.Error().Err(err).Str("domain", d.name).Msg("cannot keep certificates on the disk")
+	}
+}
+
+// ReencryptDisk rewrites the certificates and the account on the disk with the first cluster key, so that the node can
+// restart without the old key at once. It may run beside [Manager.Run], whose next sync reports and repairs a failure.
+func (m *Manager) ReencryptDisk() {
+	if m.disk == nil {
+		return
+	}
+
+	// Reading a value rewrites it if it has an older key.
+	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
+	defer cancel()
+	_, _ = (&store{values: m.disk.values}).get(ctx, accountName)
+	for _, d := range m.allDomains() {
+		_, _ = m.disk.get(ctx, d.name)
 	}
 }
 
