@@ -47,6 +47,12 @@ redis:
     storageClass: ""               # empty: the default class of the cluster
   podSecurityContext: {runAsNonRoot: true, runAsUser: 999, runAsGroup: 999, fsGroup: 999, seccompProfile: {type: RuntimeDefault}}
 
+# The claim for the state directory of a single pod without Redis. With Redis, each pod has an emptyDir instead.
+# A volume that volumeMounts puts at /var/lib/gateway replaces either.
+state:
+  size: 1Gi
+  storageClass: ""                 # empty: the default class of the cluster
+
 service:
   type: ClusterIP                  # or LoadBalancer, NodePort
   # port: 80                       # 443 with config.server.tls or http_port. Port 80 then leads to http_port

@@ -68,11 +68,48 @@ securityContext:
   capabilities: {drop: [ALL]}
 volumeMounts:
   - {name: config, mountPath: /etc/gateway, readOnly: true}  # a subPath would not be updated
+  {{- if has (include "gateway-pro.stateVolume" .) (list "emptyDir" "claim") }}
+  - {name: gateway-state, mountPath: /var/lib/gateway}
+  {{- end }}
   {{- with .Values.volumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}
+{{- end }}
+
+{{- /* "true" if the pods have a Redis, whether the bundled one or another. */}}
+{{- define "gateway-pro.hasRedis" -}}
+{{- $redis := .Values.config.redis | default dict }}
+{{- if or .Values.redis.enabled .Values.redis.address $redis.addrs $redis.url }}true{{ end }}
+{{- end }}
+
+{{- /* "true" for a single pod without Redis, whose state directory is the only copy of its data. */}}
+{{- define "gateway-pro.isAlone" -}}
+{{- $isOnePod := and (not .Values.autoscaling.enabled) (eq (int .Values.replicas) 1) }}
+{{- if and $isOnePod (not (include "gateway-pro.hasRedis" .)) }}true{{ end }}
+{{- end }}
+
+{{- /*
+The volume of the state directory, /var/lib/gateway:
+
+  own       volumeMounts has one.
+  emptyDir  With Redis. It outlasts a crash of the container or its machine, and a new pod gets the state from Redis and
+            its peers. A claim would tie the pods of a Deployment to one machine.
+  claim     For a single pod without Redis.
+  none      For several pods without Redis. With an emptyDir, they would acknowledge changes that end with the pods.
+*/}}
+{{- define "gateway-pro.stateVolume" -}}
+{{- $isMounted := false }}
+{{- range .Values.volumeMounts }}
+  {{- if eq (clean (toString .mountPath)) "/var/lib/gateway" }}{{ $isMounted = true }}{{ end }}
+{{- end }}
+{{- if $isMounted }}own
+{{- else if include "gateway-pro.hasRedis" . }}emptyDir
+{{- else if include "gateway-pro.isAlone" . }}claim
+{{- else }}none
+{{- end }}
 {{- end }}
 
 {{- define "gateway-pro.env" -}}
 - {name: GATEWAY_ENV, value: production}
+- {name: STATE_DIRECTORY, value: /var/lib/gateway}
 - {name: REDIS_ADDR, value: "{{ if .Values.redis.enabled }}{{ include "gateway-pro.fullname" . }}-redis:6379{{ else }}{{ .Values.redis.address }}{{ end }}"}
 - name: POD_IP
   valueFrom: {fieldRef: {fieldPath: status.podIP}}
@@ -107,7 +144,10 @@ redis:
 cluster:
   bind: "0.0.0.0:7946"
   advertise: "${POD_IP}"
+  {{- /* Only a node without peers keeps quotas on its disk. Its successors with Redis can still join it. */}}
+  {{- if not (include "gateway-pro.isAlone" .) }}
   join: ["{{ include "gateway-pro.fullname" . }}-gossip:7946"]
+  {{- end }}
   secret_key: ["${CLUSTER_SECRET_KEY}", "${CLUSTER_SECRET_KEY_OTHER:-}"]  # the second one is for key rotation
 log: {skip_probes: true}
 {{- end }}

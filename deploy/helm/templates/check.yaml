@@ -74,5 +74,9 @@ spec:
       volumes:
         - name: config
           configMap: {name: {{ include "gateway-pro.fullname" . }}-check}
+        {{- if has (include "gateway-pro.stateVolume" .) (list "emptyDir" "claim") }}
+        - name: gateway-state
+          emptyDir: {}  # a claim is attached to the machine of the running pod
+        {{- end }}
         {{- with .Values.volumes }}{{ toYaml . | nindent 8 }}{{ end }}
 {{- end }}

@@ -1,4 +1,5 @@
 {{- $config := include "gateway-pro.config" . | fromYaml }}
+{{- $stateVolume := include "gateway-pro.stateVolume" . }}
 {{- $scheme := include "gateway-pro.scheme" . | upper -}}
 apiVersion: apps/v1
 kind: Deployment
@@ -13,8 +14,12 @@ spec:
   selector:
     matchLabels: {{- include "gateway-pro.selector" . | nindent 6 }}
   strategy:
+    {{- if include "gateway-pro.isAlone" . }}
+    type: Recreate  # the new pod needs the state file that the old one has locked
+    {{- else }}
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
+    {{- end }}
   minReadySeconds: 5  # time to join the cluster
   template:
     metadata:
@@ -22,12 +27,23 @@ spec:
       annotations:
         # Most of these settings cannot be reloaded, so changing them restarts the pods.
         checksum/restart: {{ list .Values.redis.password .Values.podMonitor.enabled .Values.adminService.enabled (include "gateway-pro.minReplicas" .) (pick .Values.config "server" "admin" "redis" "cluster") | toJson | sha256sum | trunc 8 | quote }}
-        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- $annotations := merge (dict) (.Values.podAnnotations | default dict) }}
+        {{- if eq $stateVolume "emptyDir" }}
+          {{- /* Otherwise the Cluster Autoscaler removes no machine that runs such a pod. */}}
+          {{- $key := "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" }}
+          {{- $_ := list "gateway-state" (get $annotations $key) | compact | join "," | set $annotations $key }}
+        {{- end }}
+        {{- with $annotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "gateway-pro.podSpec" . | nindent 6 }}
       # preStop, server.drain_timeout_ms and 5 s more.
       terminationGracePeriodSeconds: {{ add (div $config.server.drain_timeout_ms 1000) 10 }}
-      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
+      {{- $security := merge (dict) (.Values.podSecurityContext | default dict) }}
+      {{- if and (eq $stateVolume "claim") $security.runAsGroup }}
+        {{- /* A new volume belongs to root. OnRootMismatch keeps the files private at later mounts. */}}
+        {{- $security = merge $security (dict "fsGroup" $security.runAsGroup "fsGroupChangePolicy" "OnRootMismatch") }}
+      {{- end }}
+      securityContext: {{- toYaml $security | nindent 8 }}
       {{- with .Values.affinity }}
       affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -74,4 +90,11 @@ spec:
       volumes:
         - name: config
           configMap: {name: {{ include "gateway-pro.fullname" . }}}
+        {{- if eq $stateVolume "emptyDir" }}
+        - name: gateway-state
+          emptyDir: {}
+        {{- else if eq $stateVolume "claim" }}
+        - name: gateway-state
+          persistentVolumeClaim: {claimName: {{ include "gateway-pro.fullname" . }}-state}
+        {{- end }}
         {{- with .Values.volumes }}{{ toYaml . | nindent 8 }}{{ end }}

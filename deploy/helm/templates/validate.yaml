@@ -43,7 +43,7 @@
 {{- end }}
 
 {{- range .Values.env }}
-  {{- if has .name (list "GATEWAY_ENV" "POD_IP" "REDIS_ADDR") }}
+  {{- if has .name (list "GATEWAY_ENV" "POD_IP" "REDIS_ADDR" "STATE_DIRECTORY") }}
     {{- fail (printf "env must not contain %s, which the chart sets" .name) }}
   {{- end }}
 {{- end }}

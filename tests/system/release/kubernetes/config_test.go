@@ -110,6 +110,7 @@ func gatewayCommand(t *testing.T, chart *objects, variables map[string]string, a
 	for name, value := range environment(container) {
 		cmd.Env = append(cmd.Env, name+"="+value)
 	}
+	cmd.Env = append(cmd.Env, "STATE_DIRECTORY="+t.TempDir()) // in place of the pod's volume
 	for name, value := range variables {
 		cmd.Env = append(cmd.Env, name+"="+value)
 	}

@@ -158,8 +158,8 @@ config:
 	if got := *template.Spec.TerminationGracePeriodSeconds; got != 100 {
 		t.Errorf("got terminationGracePeriodSeconds %d, want 100: the drain timeout of 90 s, and 10 s more", got)
 	}
-	if got := template.Spec.Volumes; len(got) != 2 || got[1].Secret.SecretName != "redis-ca" {
-		t.Errorf("got the volumes %+v, want the configuration and redis-ca", got)
+	if got := template.Spec.Volumes; len(got) != 3 || got[2].Secret.SecretName != "redis-ca" {
+		t.Errorf("got the volumes %+v, want the configuration, the state directory and redis-ca", got)
 	}
 
 	// Local preserves the addresses of clients.

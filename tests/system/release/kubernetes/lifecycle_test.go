@@ -45,6 +45,7 @@ func runHook(t *testing.T, installed, upgrade *objects) (string, error) {
 		}
 	}
 	maps.Copy(variables, environment(container))
+	variables["STATE_DIRECTORY"] = t.TempDir() // in place of the pod's volume
 
 	path, err := program()
 	if err != nil {

@@ -95,8 +95,8 @@ func TestConfigurationIsMountedAsDirectory(t *testing.T) {
 
 	template, container := renderGatewayOnly(t).pod(t)
 	volumes := template.Spec.Volumes
-	if len(container.VolumeMounts) != 1 || len(volumes) != 1 || volumes[0].ConfigMap == nil {
-		t.Fatal("want one volume, the ConfigMap's")
+	if len(container.VolumeMounts) != 2 || len(volumes) != 2 || volumes[0].ConfigMap == nil {
+		t.Fatal("want two volumes: the ConfigMap, and the state directory")
 	}
 	volume := volumes[0]
 	mount := container.VolumeMounts[0]

@@ -492,6 +492,7 @@ func TestInvalidValuesAreRefused(t *testing.T) {
 	f(`config: {redis: {url: "redis://a"}}`, "redis.enabled must be false")
 	f(`redis: {address: "a:6379"}`, "redis.enabled must be false")
 	f(`env: [{name: REDIS_ADDR, value: a}]`, "env must not contain REDIS_ADDR")
+	f(`env: [{name: STATE_DIRECTORY, value: /a}]`, "env must not contain STATE_DIRECTORY")
 	f(`podLabels: {app.kubernetes.io/name: a}`, "must not contain app.kubernetes.io/name")
 	f(`service: {loadBalancerClass: a}`, "need service.type LoadBalancer, got ClusterIP")
 	f(`service: {externalTrafficPolicy: Local}`, "needs service.type LoadBalancer or NodePort")
