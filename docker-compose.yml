@@ -177,6 +177,7 @@ services:
       PROXY_PROTOCOL: "true"
       TRUSTED_PROXIES: ${SUBNET_PREFIX:-172.28}.255.10,${TRUSTED_PROXIES:-}  # nginx, and any proxies in front of it
       LOAD_BALANCER_ADDR: ${SUBNET_PREFIX:-172.28}.255.10:8080  # the gateways report if nginx does not reach them
+      STATE_DIRECTORY: /var/lib/gateway  # the volume below
       GATEWAY_ENV: ${GATEWAY_ENV:-development}
       GOMEMLIMIT: 1GiB  # the defaults for requests in progress, bodies and the cache follow from it
       ADMIN_TOKEN: ${ADMIN_TOKEN:-open-the-cluster-page}
@@ -202,7 +203,9 @@ services:
       LOG_LEVEL:
       MIN_NODES:
       REDIS_PASSWORD:
-    volumes: ["config:/etc/gateway:ro"]
+    volumes:
+      - config:/etc/gateway:ro
+      - certificates:/var/lib/gateway
 
   users-service: &echo
     <<: *limited
@@ -321,6 +324,9 @@ volumes:
   # In memory. It belongs to the user of the services config and variables.
   config:
     driver_opts: {type: tmpfs, device: tmpfs, o: "size=4m,mode=0755,uid=65532,gid=65532"}
+  # The state directory of all gateways, in which each locks a file of its own: API keys, revocations, blocks, overrides
+  # and certificates. Do not rename it, because existing stacks would then start with an empty volume.
+  certificates:
   redis-data:
   prometheus-data:
   grafana-data:

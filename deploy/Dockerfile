@@ -20,7 +20,8 @@ RUN go build -tags nethttpomithttp2,grpcnotrace \
         github.com/prometheus/client_golang/prometheus/promhttp github.com/rs/zerolog github.com/spf13/cobra github.com/swaggest/swgui/v5/static \
         go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp go.opentelemetry.io/contrib/propagators/b3 \
         github.com/dunglas/httpsfv github.com/golang-jwt/jwt/v5 github.com/pires/go-proxyproto go.yaml.in/yaml/v3 \
-        github.com/KimMachineGun/automemlimit/memlimit github.com/coder/websocket github.com/hashicorp/golang-lru/v2/simplelru
+        github.com/KimMachineGun/automemlimit/memlimit github.com/coder/websocket github.com/hashicorp/golang-lru/v2/simplelru \
+        go.etcd.io/bbolt github.com/gofrs/flock
 
 # echo needs the HTTP/2 of net/http, so its dependencies have other tags.
 RUN go build -tags grpcnotrace go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp
@@ -39,7 +40,7 @@ ARG VERSION=dev COMMIT=
 # OTLP exporter imports: they would add 13 MB.
 RUN go build -tags nethttpomithttp2,grpcnotrace -ldflags "-s -w -X github.com/go-api-gateway-pro/gateway/node/gateway.version=$VERSION -X github.com/go-api-gateway-pro/gateway/node/gateway.commit=$COMMIT" -o /out/ ./cmd/gateway && \
     go build -tags grpcnotrace -ldflags "-s -w" -o /out/ ./cmd/echo && \
-    mkdir /out/storage
+    mkdir /out/lib && mkdir -m 1777 /out/lib/gateway
 
 FROM scratch AS echo
 COPY --from=build /out/echo /echo
@@ -58,8 +59,11 @@ LABEL org.opencontainers.image.title="API gateway" org.opencontainers.image.lice
 # Root certificates for upstreams, Redis and the trace collector.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY --from=build /out/gateway /gateway
-# A new volume for server.tls.acme.storage_dir gets the owner of this empty directory.
-COPY --chown=65532:65532 --from=build /out/storage /var/lib/gateway
+# The state directory. As a volume, it stays writable with --read-only. A new volume gets the mode of this directory,
+# which is that of /tmp so that --user works too. What the gateway creates in it is private.
+COPY --chown=65532:65532 --from=build /out/lib /var/lib
+ENV STATE_DIRECTORY=/var/lib/gateway
+VOLUME /var/lib/gateway
 # With production, the gateway rejects the default JWT secret and short ones.
 ENV GATEWAY_ENV=production
 USER 65532:65532

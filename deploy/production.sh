@@ -131,8 +131,7 @@ https_keys=${domains:+"
   http_port: 8081   # nginx passes port 80 to it
   tls:
     acme:
-      domains: [$domains]
-      storage_dir: /var/lib/gateway"}
+      domains: [$domains]"}
 
 staged=secrets/new
 mkdir -p secrets
@@ -158,10 +157,17 @@ bridge=${prefix:-172.28}.0.1 # this machine connects to nginx from that address
 
 # Lose nothing that the stack has had.
 
-if has_volume redis-data && ! grep -qsvx -e development-only-gossip-key -e '' secrets/cluster_key; then
-    fail "Redis has data that a new gossip key could not decrypt. Do one of these, and run this again:
+# The volume `certificates` is the gateways' state directory. They would skip the files of another key.
+data_volumes=
+for name in redis-data certificates; do
+    if has_volume $name; then data_volumes="$data_volumes ${project}_$name"; fi
+done
+
+if [ -n "$data_volumes" ] && ! grep -qsvx -e development-only-gossip-key -e '' secrets/cluster_key; then
+    if has_volume redis-data; then owner=Redis; else owner='the state directory'; fi
+    fail "$owner has data that a new gossip key could not decrypt. Do one of these, and run this again:
 - To drop the data, with all API keys and usage:
-    docker compose down && docker volume rm ${project}_redis-data
+    docker compose down && docker volume rm$data_volumes
 - To keep it, restore the key that the stack has used:
     mkdir -p secrets && echo KEY > secrets/cluster_key
 - If that is the public key of the demo, rotate it first: docs/operate/leaked-secrets.md#keep-the-data-of-the-demo"

@@ -3,9 +3,3 @@
 services:
   nginx:
     ports: ["${GATEWAY_BIND:-127.0.0.1}:${GATEWAY_HTTP_PORT:-80}:8081"]  # server.http_port
-
-  gateway:
-    volumes: ["certificates:/var/lib/gateway"]  # server.tls.acme.storage_dir, for a start without Redis
-
-volumes:
-  certificates:

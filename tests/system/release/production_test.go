@@ -440,6 +440,17 @@ func TestProductionScriptChangesNothingIfItFails(t *testing.T) {
 			want:    "docker volume rm shop_redis-data",
 		},
 		{
+			name:    "the gateways of the demo have a state directory",
+			command: "VOLUMES='shop_certificates shop_redis-data' deploy/production.sh",
+			want:    "docker volume rm shop_redis-data shop_certificates\n",
+		},
+		{
+			// The gateways' files can then be the only copy of the API keys.
+			name:    "only the state directory is left",
+			command: "VOLUMES=shop_certificates deploy/production.sh",
+			want:    "docker volume rm shop_certificates\n",
+		},
+		{
 			// This is the demo's gossip key, which everybody knows and production refuses.
 			name:    "the data belongs to the public key",
 			given:   "mkdir secrets && echo development-only-gossip-key > secrets/cluster_key",

@@ -43,7 +43,9 @@ func fillContext(dir, source string) error {
 		"--interval=5s --timeout=3s --start-period=5s", "--interval=1h",
 	).Replace(stages)
 
-	const script = `mkdir -p "$0/etc/ssl/certs" "$0/deploy" "$0/out/storage" &&
+	// The Dockerfiles of earlier releases copy out/storage instead of out/lib.
+	const script = `mkdir -p "$0/etc/ssl/certs" "$0/deploy" "$0/out/storage" "$0/out/lib/gateway" &&
+		chmod 1777 "$0/out/lib/gateway" &&
 		touch "$0/etc/ssl/certs/ca-certificates.crt" &&
 		cp config.yaml "$0" && printf %s "$1" >"$0/deploy/Dockerfile" &&
 		export CGO_ENABLED=0 GOOS=linux &&

@@ -70,7 +70,7 @@ func testInstallLine(t *testing.T, image string) {
 	line = regexp.MustCompile(`ghcr\.io/\S+`).ReplaceAllString(line, image)
 	line = strings.NewReplacer("--name gateway", "--name "+name, "127.0.0.1:8080", addr).Replace(line)
 
-	t.Cleanup(func() { docker(t, "rm", "-f", name) })
+	t.Cleanup(func() { docker(t, "rm", "--force", "--volumes", name) })
 	if out, err := exec.Command("sh", "-c", line).CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v\n%s", line, err, out)
 	}
@@ -107,6 +107,7 @@ func TestDockerfile(t *testing.T) {
 
 	testImage(t, gateway)
 	testInstallLine(t, gateway)
+	testStateOfImage(t, gateway)
 }
 
 // buildImage builds a target of deploy/Dockerfile, and returns the tag of the image, which exists until the test ends.

@@ -50,6 +50,16 @@ func TestUnitWaitsLongerThanTheDrain(t *testing.T) {
 	}
 }
 
+// Two units with one directory would take it from each other, if they have different users.
+func TestEachCopyOfTheUnitHasItsOwnStateDirectory(t *testing.T) {
+	t.Parallel()
+	const want = "\nStateDirectory=%N\n" // the name of the unit, so gateway.service has /var/lib/gateway
+
+	if !strings.Contains(read(t, unitFile), want) {
+		t.Errorf("the unit lacks the line %q", want)
+	}
+}
+
 // TestRebootOfTheMasterLosesNoUsage tries Debian's Redis. Other distributions and Valkey have other unit names.
 func TestUnitStopsBeforeRedisUnderItsUsualNames(t *testing.T) {
 	t.Parallel()
@@ -121,6 +131,9 @@ routes:
 	if !regexp.MustCompile(`(?s)Uid:\s+[1-9].*CapEff:\s+0+400\n.*Seccomp:\s+2`).MatchString(status) {
 		t.Errorf("want a user other than root, only CAP_NET_BIND_SERVICE, and a seccomp filter, got\n%s", status)
 	}
+
+	// It keeps its state without a setting, although the rest of the file system is read-only.
+	m.run("test -s /var/lib/gateway/*/node-1.db")
 
 	// It stops cleanly, so systemd need not kill it.
 	m.run("systemctl stop gateway")
