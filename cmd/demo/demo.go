@@ -35,6 +35,8 @@ type demo struct {
 	files   files
 	client  http.Client
 
+	stateDir string // the state directory of the nodes
+
 	redis         *redisServer
 	users, public *upstream
 	members       []*member
@@ -81,6 +83,9 @@ func (d *demo) startParts(ctx context.Context, stderr io.Writer) (err error) {
 	if err := d.openLog(stderr); err != nil {
 		return err
 	}
+	if err := d.createStateDir(); err != nil {
+		return err
+	}
 
 	d.redis, err = startRedis(d.addrs.redis)
 	if err != nil {
@@ -113,6 +118,19 @@ func (d *demo) startParts(ctx context.Context, stderr io.Writer) (err error) {
 		return err
 	}
 	return d.startVisitors(ctx)
+}
+
+// createStateDir creates a directory that lasts as long as the demo. So a node that is killed finds its state again,
+// but the next demo starts afresh, as its Redis does.
+func (d *demo) createStateDir() error {
+	dir, err := os.MkdirTemp(d.opts.dir, "state-")
+	if err != nil {
+		return fmt.Errorf("cannot create the state directory: %w", err)
+	}
+	d.onClose(func() { _ = os.RemoveAll(dir) })
+
+	d.stateDir, err = filepath.Abs(dir)
+	return err
 }
 
 func (d *demo) openLog(stderr io.Writer) error {

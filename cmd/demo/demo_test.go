@@ -347,6 +347,24 @@ func TestInvalidFlags(t *testing.T) {
 	}
 }
 
+// Otherwise the next demo would have the API keys and blocks of this one.
+func TestStateLastsAsLongAsTheDemo(t *testing.T) {
+	t.Parallel()
+	session := startDemo(t, demoOptions{})
+
+	files := testutil.Must(filepath.Glob(filepath.Join(session.dir, "state-*", "*", "node-1.db")))
+	if len(files) != 3 {
+		t.Errorf("got the state files %q, want one for each of the three nodes", files)
+	}
+
+	session.stop()
+	<-session.exitCode
+
+	if left := testutil.Must(filepath.Glob(filepath.Join(session.dir, "state-*"))); len(left) > 0 {
+		t.Errorf("the demo has left %q, want nothing", left)
+	}
+}
+
 // The demo passes ADMIN_TOKEN on to its nodes. Purging the cache stands for any change through the admin port.
 func TestAdminTokenAllowsChanges(t *testing.T) {
 	t.Parallel()

@@ -102,6 +102,7 @@ func (d *demo) environment(m *member) func(name string) (string, bool) {
 		"ADMIN_PORT":      port(m.addrs.admin),
 		"TRUSTED_PROXIES": loopback,
 		"DRAIN_DELAY_MS":  "0",
+		"STATE_DIRECTORY": d.stateDir,
 		"REDIS_ADDR":      d.redis.addr,
 		"REDIS_PASSWORD":  "",
 		"MIN_NODES":       "",

@@ -46,7 +46,10 @@ func (e *Env) pin(core int, command ...string) *exec.Cmd {
 		e.tb.Fatal(err)
 	}
 	cmd := exec.Command("taskset", append([]string{"-c", strconv.Itoa(core)}, command...)...)
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = e.dir, append(os.Environ(), "GOMAXPROCS=1", "HOME="+e.dir), log, log
+	cmd.Dir = e.dir
+	cmd.Env = append(os.Environ(), "GOMAXPROCS=1", "HOME="+e.dir, "STATE_DIRECTORY="+e.tb.TempDir())
+	cmd.Stdout = log
+	cmd.Stderr = log
 	e.tb.Cleanup(func() {
 		defer log.Close()
 		if cmd.ProcessState.ExitCode() >= 0 { // it was not killed

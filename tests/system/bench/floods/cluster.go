@@ -70,6 +70,7 @@ func startCluster(tb testing.TB, usesTLS bool, cpuLimit float64) (cluster *bench
 	var containers []string
 	cluster.Launch = func(i int, config harness.Config) *harness.Node {
 		cmd := exec.Command(*binary)
+		cmd.Env = append(os.Environ(), "STATE_DIRECTORY="+tb.TempDir())
 		if cpuLimit > 0 {
 			name := fmt.Sprintf("bench-floods-%d-%d", os.Getpid(), i)
 			containers = append(containers, name)
