@@ -2,6 +2,7 @@ package quota
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
@@ -31,16 +32,17 @@ func (s *Set) Read(buckets []limiter.Bucket) ([]Reading, error) {
 	}
 
 	v := s.view()
-	if v.hasRedis && (v.Local || v.isStalled) {
+	switch {
+	case !v.hasRedis:
+		return s.readLocally(buckets, v)
+	case v.Local || v.isStalled:
 		return nil, limiter.ErrUsageUnknown
 	}
 
 	read := s.startRead(buckets, v)
-	if v.hasRedis {
-		isCurrent := s.awaitRead(read) && s.awaitEarlierCalls(read)
-		if !isCurrent {
-			return nil, limiter.ErrUsageUnknown
-		}
+	isCurrent := s.awaitRead(read) && s.awaitEarlierCalls(read)
+	if !isCurrent {
+		return nil, limiter.ErrUsageUnknown
 	}
 
 	s.mu.Lock()
@@ -50,25 +52,36 @@ func (s *Set) Read(buckets []limiter.Bucket) ([]Reading, error) {
 	for i := range read.items {
 		counter := read.items[i].counter
 		readings[i] = Reading{Used: counter.confirmed(), ResetsAt: counter.period.End}
-		if !v.hasRedis {
-			readings[i].Used = max(counter.known(), 0)
-		}
 	}
 	return readings, nil
 }
 
-// startRead returns a call with the counter of each bucket. If Redis is configured, the caller must send it.
+// readLocally is [Set.Read] for a node without Redis.
+func (s *Set) readLocally(buckets []limiter.Bucket, v view) ([]Reading, error) {
+	err := s.lockLoaded(buckets, v)
+	defer s.mu.Unlock()
+	defer s.trimLocked()
+	if err != nil {
+		return nil, err
+	}
+
+	readings := make([]Reading, len(buckets))
+	for i, b := range buckets {
+		counter := s.peekLocked(b, v)
+		readings[i] = Reading{Used: max(counter.known(), 0), ResetsAt: counter.period.End}
+	}
+	return readings, nil
+}
+
+// startRead returns a call with the counter of each bucket, which the caller must send.
 func (s *Set) startRead(buckets []limiter.Bucket, v view) *call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	read := newCall()
 	for _, b := range buckets {
-		it := item{counter: s.peekLocked(b, v)}
-		if v.hasRedis {
-			it.args = it.counter.startCall(it.counter.takeUnreported(), 0, v)
-		}
-		read.items = append(read.items, it)
+		counter := s.peekLocked(b, v)
+		read.items = append(read.items, item{counter: counter, args: counter.startCall(counter.takeUnreported(), 0, v)})
 	}
 	return read
 }
@@ -117,18 +130,25 @@ func (s *Set) hasEarlierCharges(read *call) bool {
 	return false
 }
 
-// State returns what a caller has used, for an operator. It stores nothing about an unknown caller, so lookups evict no
-// counter.
+// State returns what a caller has used, for an operator. With Redis, it stores nothing about an unknown caller, so
+// lookups evict no counter.
 //
 // If Redis is configured, State waits for it, and returns [limiter.ErrUsageUnknown] if it gets no reply.
 func (s *Set) State(b limiter.Bucket) (limiter.BucketState, error) {
 	v := s.view()
-	if v.hasRedis && v.Local {
+	if !v.hasRedis {
+		readings, err := s.readLocally([]limiter.Bucket{b}, v)
+		if err != nil {
+			return limiter.BucketState{}, err
+		}
+		return newBucketState(b.Limit, readings[0].Used, readings[0].ResetsAt.Sub(v.date)), nil
+	}
+	if v.Local {
 		return limiter.BucketState{}, limiter.ErrUsageUnknown
 	}
 
 	read := s.startRead([]limiter.Bucket{b}, v)
-	if v.hasRedis && !s.sendNow(read) {
+	if !s.sendNow(read) {
 		return limiter.BucketState{}, limiter.ErrUsageUnknown
 	}
 	return s.stateOf(read.items[0].counter, b.Limit, v), nil
@@ -139,6 +159,8 @@ func (s *Set) State(b limiter.Bucket) (limiter.BucketState, error) {
 // If Redis is configured, Refund waits for it. It returns [limiter.ErrUsageUnknown] if it could not read the usage, and
 // [limiter.ErrRefundUnconfirmed] if Redis has not confirmed the refund. Such a refund is neither repeated nor rolled
 // back: by then, the operator may have looked up the usage on another node, and acted on it.
+//
+// If the counts are on the disk, Refund waits for that instead, and the error wraps [limiter.ErrRefundUnconfirmed].
 func (s *Set) Refund(b limiter.Bucket, n int) (limiter.BucketState, error) {
 	// Read the current usage first, because it caps the refund.
 	before, err := s.State(b)
@@ -147,18 +169,39 @@ func (s *Set) Refund(b limiter.Bucket, n int) (limiter.BucketState, error) {
 	}
 
 	v := s.view()
-	refund := s.startRefund(b, min(n, before.Used), v)
+	refund, err := s.startRefund(b, min(n, before.Used), v)
+	if err != nil {
+		return limiter.BucketState{}, err
+	}
 	if v.hasRedis && !s.sendNow(refund) {
 		return limiter.BucketState{}, limiter.ErrRefundUnconfirmed
+	}
+	if s.disk != nil {
+		if err := s.awaitSave(s.ctx); err != nil {
+			return limiter.BucketState{}, unsavedRefundError{err}
+		}
 	}
 	return s.stateOf(refund.items[0].counter, b.Limit, v), nil
 }
 
+// unsavedRefundError is [limiter.ErrRefundUnconfirmed] for a node without Redis.
+type unsavedRefundError struct{ cause error }
+
+func (e unsavedRefundError) Unwrap() error { return limiter.ErrRefundUnconfirmed }
+
+func (e unsavedRefundError) Error() string {
+	return fmt.Sprintf("the refund is in effect, but a restart would undo it until the state file can be written: %v",
+		e.cause)
+}
+
 // startRefund returns the call that refunds n tokens for an operator. If Redis is configured, the caller must send it.
-func (s *Set) startRefund(b limiter.Bucket, n int, v view) *call {
-	s.mu.Lock()
+func (s *Set) startRefund(b limiter.Bucket, n int, v view) (*call, error) {
+	err := s.lockLoaded([]limiter.Bucket{b}, v)
 	defer s.mu.Unlock()
 	defer s.trimLocked()
+	if err != nil {
+		return nil, err
+	}
 
 	// Store the counter, so that this node can restore the refund if Redis loses data.
 	it := item{counter: s.useLocked(b, v)}
@@ -168,8 +211,9 @@ func (s *Set) startRefund(b limiter.Bucket, n int, v view) *call {
 		it.args.isAtMostOnce = true
 	} else {
 		it.counter.unreported -= min(n, it.counter.known())
+		s.noteDirtyLocked(it.counter)
 	}
-	return &call{items: []item{it}}
+	return &call{items: []item{it}}, nil
 }
 
 // sendNow sends a call, and reports whether Redis has confirmed it. It waits longer than a request does.
@@ -184,11 +228,14 @@ func (s *Set) stateOf(c *counter, limit *limiter.Limit, v view) limiter.BucketSt
 	defer s.mu.Unlock()
 
 	// The last reply may already include what other calls are reporting.
-	used := max(c.confirmed()+c.unreported, 0)
+	return newBucketState(limit, max(c.confirmed()+c.unreported, 0), c.resetAfter(v))
+}
+
+func newBucketState(limit *limiter.Limit, used int, resetAfter time.Duration) limiter.BucketState {
 	return limiter.BucketState{
 		Capacity:   limit.Capacity,
 		Used:       used,
 		Remaining:  max(limit.Capacity-used, 0),
-		ResetAfter: c.resetAfter(v),
+		ResetAfter: resetAfter,
 	}
 }

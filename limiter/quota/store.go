@@ -15,7 +15,7 @@ import (
 const MaxBytes = 64 << 20
 
 const (
-	// maxCounters is how many counters a node stores. It evicts only those that Redis can replace.
+	// maxCounters is how many counters a node stores. It evicts only those that Redis or the disk can replace.
 	maxCounters = 64 << 10
 	// maxCountersInOutage is how many counters a node stores if it cannot report their usage. Beyond that, it drops
 	// usage, and records the loss.
@@ -31,7 +31,7 @@ type store struct {
 
 	mu        sync.Mutex             // guards the fields below, all counters, and all calls
 	counters  *fairmap.Map[*counter] // by key, and grouped by the ID of the limit
-	dirty     map[*counter]struct{}  // the counters to sync, see [counter.isDirty]; empty without Redis
+	dirty     map[*counter]struct{}  // the counters to sync or to save, see [Set.noteDirtyLocked]
 	failing   map[*counter]struct{}  // the counters whose last call has failed
 	estimates map[*counter]int       // the tokens that running requests with CostFrom have reserved
 	dropped   map[string]bool        // the names of the periods for which usage or a refund was dropped
@@ -121,7 +121,7 @@ func (s *store) addLocked(c *counter) {
 
 // currentLocked returns the stored counter with the key of c, which may have been evicted while a request was running.
 // Two counters for one key would delete each other's receipts.
-func (s *store) currentLocked(c *counter) *counter {
+func (s *Set) currentLocked(c *counter) *counter {
 	if c.isStored {
 		return c
 	}
@@ -129,14 +129,22 @@ func (s *store) currentLocked(c *counter) *counter {
 		return successor
 	}
 
+	// A successor may have changed the count on the disk, and been evicted too. So the count must be loaded again.
+	if s.disk != nil {
+		c = s.newCounter([]byte(c.key), c.limit, c.period)
+	}
+
 	s.addLocked(c)
 	return c
 }
 
-// noteDirtyLocked makes the next sync send the counter if it has changes that Redis must learn of. It must be called
-// after each change of a counter.
+// noteDirtyLocked makes the next sync send the counter if it has changes that Redis or the disk must learn of. It must
+// be called after each change of a counter.
 func (s *Set) noteDirtyLocked(c *counter) {
-	if s.redis != nil && c.isDirty() {
+	switch {
+	case s.disk != nil:
+		s.noteChangeLocked(c)
+	case s.redis != nil && c.isDirty():
 		s.dirty[c] = struct{}{}
 	}
 }
@@ -167,13 +175,22 @@ func (s *Set) worthLocked(c *counter) fairmap.Worth {
 	}
 }
 
-// awaitsSyncLocked reports whether the next sync has something to send for the counter.
-func (s *Set) awaitsSyncLocked(c *counter) bool { return s.redis != nil && c.isDirty() }
+// awaitsSyncLocked reports whether the next sync or save has something to send for the counter.
+func (s *Set) awaitsSyncLocked(c *counter) bool {
+	if s.disk != nil {
+		_, isDirty := s.dirty[c]
+		return isDirty
+	}
+	return s.redis != nil && c.isDirty()
+}
 
 // noteEvictionLocked cleans up after a counter that has left the store.
 func (s *Set) noteEvictionLocked(c *counter) {
-	if s.awaitsSyncLocked(c) && c.isMisstatedInRedis() {
+	if s.awaitsSyncLocked(c) && (s.disk != nil || c.isMisstatedInRedis()) {
 		s.dropped[c.period.Name] = true
+	}
+	if s.disk != nil {
+		delete(s.disk.saved, c)
 	}
 
 	c.isStored = false
@@ -181,7 +198,7 @@ func (s *Set) noteEvictionLocked(c *counter) {
 	delete(s.failing, c)
 }
 
-// Retain evicts the counters of the quotas whose ID is not in ids, unless Redis lacks some of their usage.
+// Retain evicts the counters of the quotas whose ID is not in ids, unless Redis or the disk lacks some of their usage.
 func (s *Set) Retain(ids map[string]bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

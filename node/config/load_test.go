@@ -199,9 +199,13 @@ func TestRiskySettingsGetAWarning(t *testing.T) {
 	f(routeWith("rate_limit: {rps: 5, key_by: user}, forward_auth: {url: 'http://login'}"), noWarning)
 	f(login+routeWith("rate_limit: {rps: 5, key_by: user}, forward_auth: off"), noUser)
 
-	// Without Redis, a quota does not survive a restart.
-	f("redis: {addrs: []}\n"+routeWith("name: a, rate_limit: {quota: 5, per: day}"),
-		"routes[0].rate_limit: the quota resets")
+	// Without Redis, only a single node knows all usage of a quota.
+	quota := routeWith("name: a, rate_limit: {quota: 5, per: day}")
+	const peers = "cluster: {bind: '127.0.0.1:7946', join: ['127.0.0.1:7947']}\n"
+	f(quota, noWarning)
+	f("cluster: {join: ['']}\n"+quota, noWarning)
+	f(peers+quota, "routes[0].rate_limit: each node counts the quota on its own")
+
 	// A built-in endpoint is hidden by a route, or moved to where a load balancer cannot reach it.
 	f("routes: [{path: '/health', upstream: 'http://a'}]", "routes[0] replaces /health of the gateway")
 	f("server: {builtin: {ready: admin}}\nadmin: {host: 127.0.0.1}",

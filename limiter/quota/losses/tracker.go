@@ -108,17 +108,20 @@ func (t *Tracker) NoteDataLoss(now time.Time) {
 }
 
 // SetUnsent records the sorted names of all periods for which this node has usage that Redis lacks.
-func (t *Tracker) SetUnsent(periods []string, now time.Time) {
+func (t *Tracker) SetUnsent(periods []string, now time.Time) { t.SetUnsentOf(t.node, periods, now) }
+
+// SetUnsentOf is like [Tracker.SetUnsent] for a source of usage that outlasts the process, such as a state file.
+func (t *Tracker) SetUnsentOf(source string, periods []string, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	old := t.record.Unsent[t.node]
+	old := t.record.Unsent[source]
 	if slices.Equal(periods, old.Periods) {
 		return
 	}
 
 	entry := unsent{Periods: periods, At: latest(now, old.At.Add(time.Microsecond))}
-	t.announceLocked(record{Unsent: map[string]unsent{t.node: entry}})
+	t.announceLocked(record{Unsent: map[string]unsent{source: entry}})
 }
 
 // announceLocked merges this node's news, and sends them to the other nodes.

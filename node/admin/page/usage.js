@@ -32,10 +32,10 @@ const selectedQuota = () => findLimit(byId("usage-quota").value);
 /** Says what the user has to do to get a list, or returns "" if nothing is missing. */
 function findObstacle(state, me) {
   if (!state.limits.some((limit) => limit.kind === "quota")) {
-    return "To see what each customer uses, set redis.url, and give a route with authentication a quota and a rate, " +
+    return "To see what each customer uses, give a route with authentication a quota and a rate, " +
       "such as rate_limit: [{name: calls, key_by: user, quota: 1000, per: month}, {key_by: user, rps: 10}].";
   }
-  if (!state.redis.configured) return "Set redis.url to list all callers, or look up one caller above.";
+  if (!state.redis.configured && state.members.length > 1) return "Set redis.url to list the callers of all nodes.";
   if (!mayRead(me, "operator")) return "The list of callers needs the role operator, but you can look up one above.";
   return "";
 }

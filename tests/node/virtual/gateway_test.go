@@ -174,7 +174,7 @@ func (g *gateway) buildPipeline(cfg *config.Config, registry *prometheus.Registr
 	}
 	g.limiter = limiter.New(options)
 	jwtKeys := keys.New(keys.Options{Log: log, Registerer: registry})
-	g.limits = limits.NewEnforcer(g.limiter, nil, log, time.Now)
+	g.limits = limits.NewEnforcer(g.limiter, nil, nil, log, time.Now)
 	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Dial: g.dialUpstream})
 	responses := cache.New(cache.Options{
 		MaxBytes:      cfg.Server.MaxCacheBytes,

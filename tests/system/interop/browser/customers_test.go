@@ -345,8 +345,7 @@ routes:
 	api.expect(1, "none", 429)
 
 	p := api.openCustomers()
-	// The quota of /b would have a list of its usage, if there were a Redis.
-	p.waitFor("why there is no list", has("#usage-obstacle", "redis.url"))
+	p.waitFor("the list of the quota of /b, which needs no Redis", has("#usage-footer", "0 callers"))
 	p.fill("#search", "127.0.0.1")
 	p.click("#search-form button")
 	p.submit("raiseLimit", "is unlimited until", "number", "unlimited")

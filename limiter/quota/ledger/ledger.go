@@ -1,0 +1,196 @@
+// Package ledger stores the counts of quotas in a node's state file, if there is no Redis. It also records the periods
+// whose counts may be incomplete.
+//
+// # Format
+//
+// Each quota has a table for each period, so an expired period is dropped as a whole. The table is named
+// "quota/PERIOD/HASH", where HASH is 32 hex digits of the SHA-256 of the quota's ID, because names of tables are not
+// sealed. Its keys and values are those of the counts in Redis, without the key prefix:
+//
+//	{LIMIT:CALLER:PERIOD}:count    TAKEN REFUNDED AT QUOTA CLAIMED PLAN
+//
+// The key "index" of the table "quota" has an [index] as JSON. It lists these tables, and is written in the same
+// transaction as their first counts. A release may add fields to the index that others can ignore. Any other change
+// needs a higher version, which earlier releases refuse to open.
+//
+// # Crashes
+//
+// A request does not wait for the disk, so a crash loses the latest counts. To notice that, a node lists a period as
+// open before it serves requests in it, and closes all periods when it stops. A period that a starting node finds open
+// has a loss. This is the dirty bit of a file system, for each period.
+package ledger
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/state"
+)
+
+// File is the part of a [state.File] that a ledger uses.
+type File interface {
+	Write(records ...state.Record) error
+	Get(table, key string) ([]byte, error)
+	Each(table string, each func(key string, value []byte) error) error
+	DropTable(table string) error
+}
+
+// Table identifies the counts of one quota in one period.
+type Table struct {
+	LimitID string
+	Period  string // the name, such as 2026-12
+}
+
+// name returns the name of the table in the file.
+func (t Table) name() string {
+	hash := sha256.Sum256([]byte(t.LimitID))
+	return fmt.Sprintf("%s/%s/%x", indexTable, t.Period, hash[:16])
+}
+
+// Count is what one caller has used.
+type Count struct {
+	Table     Table
+	Key       string
+	Value     string
+	ExpiresAt time.Time // the table is kept at least until then
+}
+
+// Ledger is the part of a state file that has the counts. Only one goroutine at a time may call the methods that change
+// it. The others are safe for concurrent use, and do not wait for a change.
+type Ledger struct {
+	file File
+
+	// index is replaced after it was written, and never modified.
+	index atomic.Pointer[index]
+}
+
+// Open reads the index of the ledger in a file. It writes nothing.
+func Open(file File, now time.Time) (*Ledger, error) {
+	stored, err := file.Get(indexTable, indexKey)
+	if err != nil {
+		return nil, err
+	}
+	found, err := decodeIndex(stored)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, period := range found.Open {
+		found.addLoss(Loss{Period: period, Cause: Crash}, now)
+	}
+	found.Open = nil
+
+	l := &Ledger{file: file}
+	l.index.Store(found)
+	return l, nil
+}
+
+// Get returns the value of a count, or "" if there is none.
+func (l *Ledger) Get(table Table, key string) (string, error) {
+	value, err := l.file.Get(table.name(), key)
+	return string(value), err
+}
+
+// Each visits the counts of a table, in no order. visit must not call the ledger.
+func (l *Ledger) Each(table Table, visit func(key, value string) error) error {
+	return l.file.Each(table.name(), func(key string, value []byte) error { return visit(key, string(value)) })
+}
+
+// Tables returns all tables, with the times at which they expire.
+func (l *Ledger) Tables() map[Table]time.Time {
+	tables := map[Table]time.Time{}
+	for _, entry := range l.index.Load().Tables {
+		tables[Table{LimitID: entry.LimitID, Period: entry.Period}] = entry.ExpiresAt
+	}
+	return tables
+}
+
+// ID returns a random name for the counts in the ledger. [Ledger.Clear] ends it, and the next count gets a new one.
+func (l *Ledger) ID() string { return l.index.Load().ID }
+
+// CountingSince returns when the first period was opened.
+func (l *Ledger) CountingSince() time.Time { return l.index.Load().CountingSince }
+
+// Losses returns the faults that can have changed the counts, in the order in which they were noticed.
+func (l *Ledger) Losses() []Loss { return slices.Clone(l.index.Load().Losses) }
+
+// Change is what [Ledger.Save] writes.
+type Change struct {
+	Counts []Count
+	Open   []string // the sorted names of all periods that can get counts before the next change
+	Losses []Loss   // their times are set to Now; known losses are ignored
+	Now    time.Time
+}
+
+// Save writes a change in one transaction, and syncs it. If it changes nothing, nothing is written. After an error,
+// the file may or may not have the change.
+func (l *Ledger) Save(change Change) error {
+	next := l.index.Load().clone()
+	next.Open = change.Open
+	if len(change.Open) > 0 || len(change.Counts) > 0 {
+		next.begin(change.Now)
+	}
+	for _, loss := range change.Losses {
+		next.addLoss(loss, change.Now)
+	}
+
+	names := map[Table]string{}
+	records := make([]state.Record, 0, len(change.Counts)+1)
+	for _, count := range change.Counts {
+		if names[count.Table] == "" {
+			names[count.Table] = count.Table.name()
+		}
+		name := names[count.Table]
+
+		next.addTable(name, count.Table, count.ExpiresAt)
+		records = append(records, state.Record{Table: name, Key: count.Key, Value: []byte(count.Value)})
+	}
+	return l.write(next, records)
+}
+
+// Expire drops the tables and the losses whose time is over.
+func (l *Ledger) Expire(now time.Time) error {
+	next := l.index.Load().clone()
+	next.Losses = slices.DeleteFunc(next.Losses, func(loss Loss) bool { return now.Sub(loss.At) > lossRetention })
+
+	for name, entry := range next.Tables {
+		if now.Before(entry.ExpiresAt) {
+			continue
+		}
+		if err := l.file.DropTable(name); err != nil {
+			return err
+		}
+		delete(next.Tables, name)
+	}
+	return l.write(next, nil)
+}
+
+// Clear deletes everything. The index goes last, so that no table is ever left without its entry.
+func (l *Ledger) Clear() error {
+	for name := range maps.Keys(l.index.Load().Tables) {
+		if err := l.file.DropTable(name); err != nil {
+			return err
+		}
+	}
+	return l.write(newIndex(), nil)
+}
+
+// write stores records together with the next index, if that has changed.
+func (l *Ledger) write(next *index, records []state.Record) error {
+	if !next.equals(l.index.Load()) {
+		records = append(records, state.Record{Table: indexTable, Key: indexKey, Value: next.encode()})
+	}
+	if len(records) == 0 {
+		return nil
+	}
+
+	if err := l.file.Write(records...); err != nil {
+		return err
+	}
+	l.index.Store(next)
+	return nil
+}

@@ -1,0 +1,298 @@
+package quota
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota/ledger"
+)
+
+const (
+	// saveInterval is how often the dirty counters are saved. A crash must lose at most a second, which leaves the
+	// other half for the write.
+	saveInterval = 500 * time.Millisecond
+	// countsPerWrite bounds a transaction, because the changes of operators wait for the same file.
+	countsPerWrite = 4096
+	// saveTimeout is how long an operator, a reload or a stopping node waits for a save.
+	saveTimeout = 10 * time.Second
+	// openAhead is how long before its start a period is opened, so that its first request finds it open.
+	openAhead = 2 * time.Second
+)
+
+// UseQuotas tells the Set which quotas are configured. Call it before they are first checked. If the counts are on the
+// disk, it waits until a crash would be noticed in their periods, see package ledger.
+func (s *Set) UseQuotas(quotas []*limiter.Limit) {
+	if s.disk == nil {
+		return
+	}
+
+	s.mu.Lock()
+	s.disk.quotas = quotas
+	s.mu.Unlock()
+
+	if len(quotas) > 0 {
+		_ = s.awaitSave(s.ctx) // is logged and repeated
+	}
+}
+
+// noteChangeLocked makes the next save write the counter, unless it is known to equal the count on the disk.
+func (s *Set) noteChangeLocked(c *counter) {
+	if _, isLoaded := s.disk.saved[c]; isLoaded {
+		c.unreported = min(max(c.unreported, 0), limiter.MaxQuota) // as in quota.lua
+		if !s.differsFromDiskLocked(c) {
+			return
+		}
+	}
+
+	// Dirty counters cannot be evicted. So a crowd of new callers must not wait for the next tick.
+	s.dirty[c] = struct{}{}
+	if len(s.dirty) == countsPerWrite {
+		select {
+		case s.disk.isFull <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// differsFromDiskLocked reports whether a loaded counter has something to save. The terms of a caller who has used
+// nothing are not worth a write, because anybody can cause requests that are rejected.
+func (s *Set) differsFromDiskLocked(c *counter) bool {
+	saved := s.disk.saved[c]
+	return c.unreported != saved.used || (saved.used > 0 && c.lastRequest.terms != saved.terms)
+}
+
+// saveUntilClosed is the only goroutine that writes to the ledger.
+func (s *Set) saveUntilClosed() {
+	ticker := time.NewTicker(saveInterval)
+	defer ticker.Stop()
+
+	var lastErr error
+	for {
+		var result chan<- error
+		select {
+		case <-s.ctx.Done():
+			s.disk.stopped <- s.saveLast()
+			return
+		case <-ticker.C:
+		case <-s.disk.isFull:
+		case result = <-s.disk.saves:
+		}
+
+		s.setClock(s.now(), s.disk.now()) // the monotonic clock misses a suspend, and a correction of the date
+		s.refundOldEstimates()
+
+		err := s.save()
+		if err == nil {
+			s.closeOldPeriods()
+			err = s.disk.ledger.Expire(s.redisTime(s.now()))
+		}
+
+		switch {
+		case err != nil && lastErr == nil:
+			s.log.Error().Err(err).Msg("limiter: cannot save the counts of quotas")
+		case err == nil && lastErr != nil:
+			s.log.Info().Msg("limiter: saving the counts of quotas again")
+		}
+		lastErr = err
+
+		if result != nil {
+			result <- err
+		}
+	}
+}
+
+// awaitSave returns when all that was counted before the call is on the disk.
+func (s *Set) awaitSave(ctx context.Context) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, saveTimeout, errDiskHangs)
+	defer cancel()
+
+	result := make(chan error, 1)
+	select {
+	case s.disk.saves <- result:
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// awaitLastSave waits for the save that follows [Set.stop]. If it fails, the periods stay open, as after a crash.
+func (s *Set) awaitLastSave() {
+	err := errDiskHangs
+	select {
+	case err = <-s.disk.stopped:
+	case <-time.After(saveTimeout):
+	}
+
+	if err != nil {
+		s.log.Error().Err(err).Msg("limiter: stopping before the state file has all usage and refunds")
+	}
+}
+
+// saveLast saves the dirty counters, and then closes all periods.
+func (s *Set) saveLast() error {
+	if err := s.save(); err != nil {
+		return err
+	}
+
+	change := s.startChange()
+	change.Open = nil
+	return s.disk.ledger.Save(change)
+}
+
+// save writes the dirty counters and the open periods. What it cannot write stays dirty.
+func (s *Set) save() error {
+	dirty := s.dirtyCounters()
+	if len(dirty) == 0 {
+		return s.disk.ledger.Save(s.startChange())
+	}
+
+	// A count that cannot be read must not keep the others from being saved.
+	var loadErr error
+	for batch := range slices.Chunk(dirty, countsPerWrite) {
+		loadErr = cmp.Or(loadErr, s.loadAll(batch))
+		if err := s.saveBatch(batch); err != nil {
+			return err
+		}
+	}
+	return loadErr
+}
+
+// loadAll loads the counters that are not loaded, and returns the first error.
+func (s *Set) loadAll(counters []*counter) (err error) {
+	for _, c := range counters {
+		s.mu.Lock()
+		_, isLoaded := s.disk.saved[c]
+		table := tableOf(c)
+		s.mu.Unlock()
+
+		if !isLoaded {
+			err = cmp.Or(err, s.load(c, table))
+		}
+	}
+	return err
+}
+
+// saveBatch writes the loaded counters in one transaction. They stay dirty until it has succeeded. Otherwise one could
+// be evicted meanwhile, and its successor would load the old count.
+func (s *Set) saveBatch(counters []*counter) error {
+	written := make(map[*counter]savedCount, len(counters))
+	counts := make([]ledger.Count, 0, len(counters))
+	for _, c := range counters {
+		s.mu.Lock()
+		_, isLoaded := s.disk.saved[c]
+		_, isDirty := s.dirty[c]
+		current := savedCount{used: c.unreported, terms: c.lastRequest.terms}
+		count := ledger.Count{Table: tableOf(c), Key: c.key, ExpiresAt: expiryOf(c)}
+		s.mu.Unlock()
+
+		if isLoaded && isDirty {
+			written[c] = current
+			count.Value = current.format()
+			counts = append(counts, count)
+		}
+	}
+
+	change := s.startChange()
+	change.Counts = counts
+	if err := s.disk.ledger.Save(change); err != nil {
+		return err
+	}
+
+	for c, count := range written {
+		s.noteSaved(c, count)
+	}
+	return nil
+}
+
+// expiryOf returns until when the count of c is kept, as in Redis. The store must be locked.
+func expiryOf(c *counter) time.Time { return c.period.End.Add(retention(c.limit) + expiryMargin) }
+
+// noteSaved records what the disk has for a counter.
+func (s *Set) noteSaved(c *counter, count savedCount) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if !c.isStored {
+		return
+	}
+
+	s.disk.saved[c] = count
+	if !s.differsFromDiskLocked(c) {
+		delete(s.dirty, c)
+	}
+
+	// A map never shrinks, and a loop over it visits its empty parts too. So replace it once it is empty.
+	if len(s.dirty) == 0 {
+		s.dirty = map[*counter]struct{}{}
+	}
+}
+
+// startChange opens the current periods, and returns a change without counts.
+func (s *Set) startChange() ledger.Change {
+	v := s.view()
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for _, quota := range s.disk.quotas {
+		period := s.periodLocked(quota, v.date)
+		s.openLocked(period)
+		if period.End.Sub(v.date) <= openAhead {
+			s.openLocked(new(PeriodAt(quota, period.End)))
+		}
+	}
+
+	change := ledger.Change{Open: slices.Sorted(maps.Keys(s.disk.open)), Now: v.date}
+	for period := range s.dropped {
+		change.Losses = append(change.Losses, ledger.Loss{Period: period, Cause: ledger.Dropped})
+	}
+	if v.Members > 1 {
+		for _, period := range change.Open {
+			change.Losses = append(change.Losses, ledger.Loss{Period: period, Cause: ledger.OtherNodes})
+		}
+	}
+	return change
+}
+
+// openLocked adds a period to the open ones. Of two with the same name in different time zones, the later one counts.
+func (s *Set) openLocked(period *Period) {
+	if known := s.disk.open[period.Name]; known == nil || period.End.After(known.End) {
+		s.disk.open[period.Name] = period
+	}
+}
+
+// isOpen reports whether this process may have usage of a period that is not saved.
+func (s *Set) isOpen(period string) bool {
+	s.startChange() // the goroutine that saves may hang since an earlier period
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	return s.disk.open[period] != nil
+}
+
+// closeOldPeriods removes the periods that no request can be charged to any more. Their counters must be saved.
+func (s *Set) closeOldPeriods() {
+	// Allow for the requests that have finished since the save began.
+	date := s.redisTime(s.now()).Add(-saveTimeout)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for name, period := range s.disk.open {
+		if period.isClosed(date) {
+			delete(s.disk.open, name)
+			delete(s.dropped, name)
+		}
+	}
+}
