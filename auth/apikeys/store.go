@@ -23,8 +23,8 @@ const (
 	// rotation, and for each claim or scope that was changed.
 	maxKeyEntries = 500_000
 	// tombstoneTime is how long the deletion or expiry of a key or secret is remembered, so that an older backup of
-	// Redis cannot undo it.
-	tombstoneTime = 400 * 24 * time.Hour
+	// Redis or an older state file cannot undo it.
+	tombstoneTime = replicated.MaxAbsence
 	// expiredTime is how long a key is still listed after it has expired.
 	expiredTime = 30 * 24 * time.Hour
 )

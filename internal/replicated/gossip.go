@@ -41,13 +41,36 @@ type cursor struct {
 	rangeIndex uint64
 	// after is the last key already sent from that range. The next page continues with the keys that sort after it.
 	after string
-	// wasLoaded means that the sender's map was loaded (see [Map.IsLoaded]) when it sent each of the pages so far. If
-	// that still holds at the last page, the receiver's map becomes loaded too.
-	wasLoaded bool
+	// source is the least that could be said of the sender's map when it sent each of the pages so far. If that is
+	// still sourceLoaded at the last page, the receiver's map becomes loaded too.
+	source source
+}
+
+// source says how complete a member's map is. The numbers are sent in messages.
+type source uint64
+
+const (
+	sourcePartial  source = 0 // it may lack any entry
+	sourceLoaded   source = 1 // see [Map.IsLoaded]
+	sourceRestored source = 2 // it is not loaded, but has all that the member knew before it restarted
+)
+
+// weaken returns what can be said of the pages so far, once a page of m is added to them.
+func (s source) weaken(m *Map) source {
+	switch {
+	case s != sourceLoaded && s != sourceRestored:
+		return sourcePartial
+	case m.IsLoaded():
+		return s
+	case m.group.disk.restored.Nodes > 0:
+		return sourceRestored
+	default:
+		return sourcePartial
+	}
 }
 
 // firstPage returns the cursor with which a pull begins.
-func firstPage() cursor { return cursor{wasLoaded: true} }
+func firstPage() cursor { return cursor{source: sourceLoaded} }
 
 // pullKey identifies a pull by the map and the member that sends the pages.
 type pullKey struct {
@@ -64,7 +87,7 @@ type pullState struct {
 
 // isMultiPage reports whether the pull is past its first page, and all its pages came from a loaded map. Such a pull is
 // worth continuing instead of restarting, because completing it loads this node's map.
-func (p pullState) isMultiPage() bool { return p.next.wasLoaded && p.next != firstPage() }
+func (p pullState) isMultiPage() bool { return p.next.source == sourceLoaded && p.next != firstPage() }
 
 // isRunning reports whether the pull has both made progress and asked for a page within the last pageTimeout.
 func (p pullState) isRunning(now time.Time) bool {
@@ -131,7 +154,8 @@ func (g *Group) Merge(message []byte) error {
 	return r.Err()
 }
 
-// mergeChanges applies the changes of a member's commit. It confirms the commit only if it could apply all of them.
+// mergeChanges applies the changes of a member's commit. It confirms the commit only if it could apply all of them,
+// and after it has tried to save them.
 func (g *Group) mergeChanges(from string, r *wire.Reader) {
 	id := r.Uvarint()
 
@@ -148,9 +172,24 @@ func (g *Group) mergeChanges(from string, r *wire.Reader) {
 		hasAll = hasAll && isMerged
 	}
 
-	if id != 0 && hasAll && r.Err() == nil {
-		g.options.Send([]string{from}, binary.AppendUvarint(g.newMessage(kindConfirm), id))
+	if id == 0 || !hasAll || r.Err() != nil {
+		return
 	}
+
+	confirm := func() { g.options.Send([]string{from}, binary.AppendUvarint(g.newMessage(kindConfirm), id)) }
+	if g.options.Disk == nil {
+		confirm()
+		return
+	}
+
+	// Gossip must not wait for the disk. Neither must the commit wait long for it, because the changes are in effect.
+	go func() {
+		ctx, cancel := context.WithTimeout(context.Background(), commitTimeout/2)
+		defer cancel()
+
+		_ = g.Save(ctx) // saveRegularly tries again, and logs the error
+		confirm()
+	}()
 }
 
 // compareDigests reads a member's digests, and pulls each map that differs from the member's or is not loaded yet.
@@ -258,7 +297,7 @@ func (g *Group) encodePage(name []byte, at cursor, theirs *[ranges]uint32) []byt
 		return appendCursor(message, cursor{rangeIndex: ranges})
 	}
 
-	at.wasLoaded = at.wasLoaded && m.IsLoaded()
+	at.source = at.source.weaken(m)
 	own := m.currentDigests()
 
 	var entries []byte
@@ -311,7 +350,7 @@ func (g *Group) mergePage(m *Map, from string, r *wire.Reader) {
 
 	// The pull is over. A complete pull from a loaded map loads this map too, unless this node has the wrong cluster
 	// key. A member that can still talk to it has then missed the key rotation as well, so its map may be outdated.
-	if isValid && next.wasLoaded && !g.options.Store.HasWrongKey() {
+	if isValid && next.source == sourceLoaded && !g.options.Store.HasWrongKey() {
 		m.loaded.Store(true)
 	}
 
@@ -319,6 +358,9 @@ func (g *Group) mergePage(m *Map, from string, r *wire.Reader) {
 	defer g.mu.Unlock()
 
 	delete(g.pulls, pullKey{m: m, from: from})
+	if isValid && next.source == sourceRestored && !m.loaded.Load() {
+		m.restoredPeers[from] = true
+	}
 }
 
 // CatchUp waits until [Group.Run] has tried Redis once, and all pulls from other members are complete. If ctx is done
@@ -337,8 +379,12 @@ func (g *Group) CatchUp(ctx context.Context) {
 
 // Refresh fetches the latest entries from the live members and Redis, so that the caller can tell an entry that does
 // not exist from one that has not arrived yet. If Redis is configured, it fails if Redis does not answer. Otherwise, it
-// fails unless there are other members and every expected node has answered.
+// fails unless every expected node has answered.
 func (g *Group) Refresh(ctx context.Context) error {
+	if g.options.Store == nil && g.isAlone() {
+		return g.options.CheckUnseen(ctx)
+	}
+
 	others := g.others()
 	for _, member := range others {
 		for _, m := range g.maps {
@@ -357,10 +403,10 @@ func (g *Group) Refresh(ctx context.Context) error {
 	// If Redis is not configured, a change is durable once any two nodes have it. Even a majority may not include those
 	// two, so every node must answer.
 	reachable := len(others) + 1
-	if g.options.Expected != nil && reachable < g.options.Expected() {
-		return fmt.Errorf("only %d of %d nodes can be reached", reachable, g.options.Expected())
+	if expected := g.expected(); reachable < expected {
+		return fmt.Errorf("only %d of %d nodes can be reached", reachable, expected)
 	}
-	if len(others) == 0 || len(incomplete) > 0 {
+	if len(incomplete) > 0 {
 		return errors.New("not all nodes have answered")
 	}
 
@@ -405,16 +451,13 @@ func readDigests(r *wire.Reader) (digests [ranges]uint32) {
 func appendCursor(out []byte, c cursor) []byte {
 	out = binary.AppendUvarint(out, c.rangeIndex)
 	out = wire.AppendBytes(out, c.after)
-	if c.wasLoaded {
-		return append(out, 1)
-	}
-	return append(out, 0)
+	return binary.AppendUvarint(out, uint64(c.source))
 }
 
 func readCursor(r *wire.Reader) cursor {
 	var c cursor
 	c.rangeIndex = r.Uvarint()
 	c.after = string(r.Bytes())
-	c.wasLoaded = r.Uvarint() == 1
+	c.source = source(r.Uvarint())
 	return c
 }

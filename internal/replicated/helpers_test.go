@@ -15,6 +15,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/state"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -159,10 +160,12 @@ func (c *testCluster) addNodes(size int) {
 	}
 }
 
-// members returns the names of all nodes.
+// members returns the names of all nodes that are not down.
 func (c *testCluster) members() (names []string) {
 	for _, node := range c.nodes {
-		names = append(names, node.name)
+		if !node.isDown {
+			names = append(names, node.name)
+		}
 	}
 	return names
 }
@@ -189,6 +192,10 @@ type testNode struct {
 	keys    []secret.String // the cluster keys; the first one encrypts
 	index   entries         // built from the calls to OnChange
 	skew    time.Duration   // how far its clock is ahead
+	isDown  bool
+
+	stateDir string // if it is set, the node has a state file
+	disk     *state.File
 }
 
 // restart gives the node an empty map and the right time. It has not read Redis yet.
@@ -200,6 +207,7 @@ func (n *testNode) restartWithKeys(keys ...secret.String) {
 	n.index = index
 	n.keys = keys
 	n.skew = 0
+	n.isDown = false
 
 	options := Options{
 		Self:    n.name,
@@ -221,7 +229,40 @@ func (n *testNode) restartWithKeys(keys ...secret.String) {
 			index[entry.Key] = string(entry.Value)
 		}
 	}
+	if n.stateDir == "" {
+		n.Map = NewGroup(options).NewMap(mapOptions)
+		return
+	}
+
+	n.closeDisk()
+	n.disk = testutil.Must(state.Open(state.Options{Dir: n.stateDir, Keys: keys}))
+	options.Disk = n.disk
 	n.Map = NewGroup(options).NewMap(mapOptions)
+	if err := n.group.Restore(); err != nil {
+		n.cluster.t.Fatal(err)
+	}
+}
+
+// addDisks restarts each node with a state directory of its own.
+func (c *testCluster) addDisks() *testCluster {
+	for _, node := range c.nodes {
+		node.stateDir = c.t.TempDir()
+		node.restart()
+		c.t.Cleanup(node.closeDisk)
+	}
+	return c
+}
+
+func (n *testNode) closeDisk() {
+	if n.disk != nil {
+		_ = n.disk.Close()
+	}
+}
+
+// kill ends a node without letting it save anything.
+func (n *testNode) kill() {
+	n.isDown = true
+	n.closeDisk()
 }
 
 // restartAndLoad restarts the node with these cluster keys, and lets it read Redis.
