@@ -94,8 +94,8 @@ func (s *Set) settleLocked(c *counter, r *limiter.Reservation, charged int, v vi
 		settled = s.useLocked(limiter.Bucket{Limit: r.Limit, Key: r.Key}, v)
 		settled.lastRequest.inherit(c.lastRequest)
 
-		// Without Redis, a closed period is on no bill, so what was reserved there no longer counts.
-		if s.redis == nil {
+		// A closed period that is only in memory is on no bill, so what was reserved there no longer counts.
+		if s.redis == nil && s.disk == nil {
 			reserved = 0
 		}
 	} else {

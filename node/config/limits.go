@@ -7,7 +7,6 @@ import (
 	"maps"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
@@ -45,16 +44,11 @@ func (c *Config) LimitNames() map[string]bool {
 }
 
 // CheckClaims returns an error for a claim value that rate limits cannot use: an unknown plan, or a number_from claim
-// that is not a positive integer. A user with such a claim would silently get another plan or the configured number.
-// The error is a [check.FieldError].
+// that is no number. A user with such a claim would silently get another plan, or no requests at all. The error is a
+// [check.FieldError].
 func (c *Config) CheckClaims(claims map[string]string) error {
-	for _, l := range c.allLimits() {
-		name, isClaim := strings.CutPrefix(l.config.NumberFrom, limiter.ScopeClaim+":")
-		number, _ := strconv.Atoi(claims[name]) // 0 if the claim is not a number
-		if isClaim && claims[name] != "" && number <= 0 {
-			return check.Errorf("claims."+name, "must be a positive integer, because %s.number_from reads it, got %q",
-				l.path, claims[name])
-		}
+	if err := checkNumberClaims(c.allLimits(), claims); err != nil {
+		return err
 	}
 
 	if claims[PlanClaim] == "" || len(c.Plans) == 0 {

@@ -212,6 +212,16 @@ func TestRiskySettingsGetAWarning(t *testing.T) {
 		"server.builtin.ready is admin, but other machines cannot reach the admin port")
 }
 
+// The only node counts a quota on its disk, whatever on_redis_down says.
+func TestOnRedisDownOfASingleNodesQuotaIsNoWarning(t *testing.T) {
+	t.Parallel()
+	cfg := mustLoad(t, "global_rate_limit: {quota: 100, per: day, on_redis_down: closed}")
+
+	if got := strings.Join(cfg.Warnings(), "\n"); strings.Contains(got, "on_redis_down") {
+		t.Errorf("got the warnings %q, want none about on_redis_down", got)
+	}
+}
+
 // Without Redis, the mode applies to every request: open would admit all, and closed none.
 func TestOnRedisDownWithoutRedisIsAWarning(t *testing.T) {
 	t.Parallel()

@@ -8,7 +8,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
-// quotaNotes points out enforced quotas that some caller reaches without a rate. A request that cannot be sent is
+// quotaNotes points out quotas that some caller reaches without a rate. A request that cannot be sent is
 // charged to the quota and then refunded, so the quota alone never stops a flood of such requests, and each of them can
 // call Redis twice. There is at most one note, because hundreds of routes may have the same mistake.
 func (c *Config) quotaNotes() []string {
@@ -21,7 +21,9 @@ func (c *Config) quotaNotes() []string {
 			}
 
 			for _, l := range limits {
-				if l.config.Quota == 0 || !l.config.canReject() {
+				// A quota that rejects nothing calls Redis for each request too, unless it uses write-behind.
+				usesWriteBehind := l.config.Strict != nil && !*l.config.Strict
+				if l.config.Quota == 0 || (!l.config.canReject() && usesWriteBehind) {
 					continue
 				}
 

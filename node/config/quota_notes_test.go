@@ -36,13 +36,18 @@ func TestQuotaWithoutRateGetsOneNote(t *testing.T) {
 			want: noNote,
 		},
 		{
-			name: "a shadow quota is not enforced",
+			name: "a shadow quota calls Redis for each request",
 			text: routeWith(`rate_limit: {quota: 100, per: day, shadow: true}`),
-			want: noNote,
+			want: "routes[0].rate_limit is a quota without a rate",
 		},
 		{
-			name: "an unlimited quota is not enforced",
+			name: "an unlimited quota calls Redis for each request",
 			text: routeWith(`rate_limit: {quota: unlimited, per: day}`),
+			want: "routes[0].rate_limit is a quota without a rate",
+		},
+		{
+			name: "an unlimited quota with write-behind needs no rate",
+			text: routeWith(`rate_limit: {quota: unlimited, per: day, strict: false}`),
 			want: noNote,
 		},
 		{

@@ -70,7 +70,7 @@ type RateLimit struct {
 	WaitMS int `yaml:"wait_ms" is:"runtime"`
 	// Name identifies the limit. Limits with the same name share their buckets.
 	Name        string `yaml:"name"`
-	Strict      *bool  `yaml:"strict"`            // ask Redis for every request; nil: only if the limit is small
+	Strict      *bool  `yaml:"strict"`            // ask Redis for every request; nil: for a quota or a small rate
 	Shadow      bool   `yaml:"shadow" is:"grant"` // only count what would be rejected
 	OnRedisDown string `yaml:"on_redis_down"`     // share (default), closed or open
 

@@ -18,8 +18,8 @@
 // # Trade-offs
 //
 // The record does not know how much is missing, which may be nothing. It misses a loss of only what has happened since
-// the last sync. And a loss needs a witness: if all nodes stop during an outage, or Redis is restored while none runs,
-// that looks like a cluster that was switched off.
+// the last sync. And a loss needs a witness, which can be a state file (see [Saver]): if all nodes end during an outage
+// and lose their disks, or Redis is restored while none runs, that looks like a cluster that was switched off.
 //
 // It is not a map of package replicated, because these are only stored with a cluster key, which a bill does not need.
 package losses
