@@ -23,6 +23,7 @@ const mapsTopic = "maps"
 type sharedState struct {
 	group       *replicated.Group
 	store       *replicated.Store // keeps the maps in Redis; nil without Redis or without cluster.secret_key
+	unseen      *unseenNodes      // nil unless the node has Redis, but no cluster.secret_key
 	keyring     sealed.Keyring    // encrypts the maps and the certificates in Redis
 	keys        cluster.Keys      // the keys that keyring uses
 	revocations *revocation.List
@@ -46,16 +47,26 @@ func (n *Node) buildSharedState(keys cluster.Keys) error {
 		uses = redisclient.Times{Client: n.redis, Name: "api_keys"}
 	}
 
+	var checkUnseen func(context.Context) error
+	if n.redis != nil && len(keys) == 0 {
+		presence := redisclient.Times{Client: n.redis, Name: "nodes", Keep: presenceTime}
+		s.unseen = &unseenNodes{presence: presence, self: n.state.ID(), now: n.options.Now}
+		checkUnseen = s.unseen.check
+	}
+
 	s.group = replicated.NewGroup(replicated.Options{
 		Self:      n.cluster.Name(),
 		Members:   n.cluster.Names,
 		Store:     s.store,
+		Disk:      n.state,
 		Now:       n.options.Now,
 		Log:       n.log,
 		Send:      func(members []string, message []byte) { n.cluster.Send(members, mapsTopic, message) },
 		HasJoined: n.cluster.HasSynced,
 		Expected:  func() int { return max(n.cluster.Known(), n.cluster.Expected()) },
 		Lost:      n.lostNodes,
+
+		CheckUnseen: checkUnseen,
 	})
 	s.revocations = revocation.New(s.group)
 	s.apiKeys = apikeys.New(s.group, uses)
@@ -63,22 +74,29 @@ func (n *Node) buildSharedState(keys cluster.Keys) error {
 	s.audit = audit.New(s.group, n.cluster.Name(), n.log)
 	s.logouts = admin.NewLogouts(s.group)
 
-	// Write the maps to Redis one last time at shutdown. This step runs after the admin port has closed, so no admin
-	// request can change them afterwards.
+	// Write the maps to Redis and the disk one last time at shutdown. This step runs after the admin port has closed,
+	// so no admin request can change them afterwards.
 	n.teardown.push("shared state", func(ctx context.Context) error {
 		if err := s.group.Reconcile(ctx); err != nil {
 			n.log.Warn().Err(err).Msg("cannot store shared state in Redis; " +
-				"changes that were not durable are lost unless another node has them")
+				"changes that were not durable are only on the nodes that have them")
+		}
+		if err := s.group.Save(context.WithoutCancel(ctx)); err != nil && !n.state.IsReadOnly() {
+			n.log.Error().Err(err).Msg("cannot save shared state before stopping")
 		}
 		return nil
 	})
 	return nil
 }
 
-// useStoreKeys replaces the keys that encrypt the data in Redis. Before it returns, it re-encrypts the stored maps with
-// keys[0], so that the old key can be removed. If that write fails, it only logs the error.
+// useStoreKeys replaces the keys that encrypt the state file and the data in Redis. Before it returns, it re-encrypts
+// both with keys[0], so that the old key can be removed. If a write fails, it only logs the error.
 func (n *Node) useStoreKeys(keys cluster.Keys) error {
 	s := &n.shared
+	if err := n.state.UseKeys(keys); err != nil {
+		n.log.Error().Err(err).Msg("the state file is not sealed with the first cluster.secret_key yet; " +
+			"keep the old key until the disk works again")
+	}
 	if s.store == nil || slices.Equal(keys, s.keys) {
 		return nil
 	}
@@ -98,12 +116,6 @@ func (n *Node) useStoreKeys(keys cluster.Keys) error {
 // isLoaded reports whether the node has loaded the maps that decide who may send requests.
 func (s *sharedState) isLoaded() bool {
 	return s.revocations.IsLoaded() && s.apiKeys.IsLoaded() && s.exceptions.IsLoaded()
-}
-
-// isAlone reports whether the node is meant to run alone: it stores nothing in Redis, expects no other node, and has
-// seen none fail. A change then has nowhere to be replicated to.
-func (n *Node) isAlone() bool {
-	return n.shared.store == nil && n.cluster.Expected() == 1 && len(n.cluster.Failed()) == 0
 }
 
 // lostNodes returns the names of the nodes that have failed recently, as opposed to leaving the cluster gracefully.

@@ -4,11 +4,13 @@ package envvar
 
 // These are the gateway's own variables, and the variables of terminals and systemd.
 const (
-	Environment  = "GATEWAY_ENV"   // with production, weak secrets are rejected
-	Admin        = "GATEWAY_ADMIN" // the address of the admin port that commands call
-	NoColor      = "NO_COLOR"      // see https://no-color.org
-	NotifySocket = "NOTIFY_SOCKET" // where systemd expects the state of the service, see sd_notify(3)
-	ReloadSocket = "RELOAD_SOCKET" // where the node accepts the command to reload
+	Environment  = "GATEWAY_ENV"    // with production, weak secrets are rejected
+	Admin        = "GATEWAY_ADMIN"  // the address of the admin port that commands call
+	NoColor      = "NO_COLOR"       // see https://no-color.org
+	NotifySocket = "NOTIFY_SOCKET"  // where systemd expects the state of the service, see sd_notify(3)
+	ReloadSocket = "RELOAD_SOCKET"  // where the node accepts the command to reload
+	StateHome    = "XDG_STATE_HOME" // the default state directory is below it
+	Home         = "HOME"           // the default of StateHome is below it
 
 	VariablesFile = "GATEWAY_VARIABLES_FILE" // a file with more variables, which Docker Compose writes
 )
@@ -28,7 +30,7 @@ const (
 // All returns the names above. They stay compatible, which a test checks.
 func All() []string {
 	return []string{
-		Environment, Admin, NoColor, NotifySocket, ReloadSocket, VariablesFile,
+		Environment, Admin, NoColor, NotifySocket, ReloadSocket, StateHome, Home, VariablesFile,
 		OTelDisabled, OTelExporter, OTelSampler, OTelPropagators,
 		OTLPEndpoint, OTLPTracesEndpoint, OTLPProtocol, OTLPTracesProtocol,
 	}

@@ -1,18 +1,21 @@
 package redisclient
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 )
 
 // Times is a Redis sorted set that stores the latest time for each name, in Unix seconds, such as the last use of each
-// API key. A name is dropped 400 days after its time.
+// API key.
 type Times struct {
 	Client *Client
 	Name   string
+	Keep   time.Duration // how long after its time a name is dropped; the default is 400 days
 }
 
 // Record stores the time for each name, unless Redis already has a later one.
@@ -22,12 +25,13 @@ func (t Times) Record(ctx context.Context, times map[string]int64) error {
 		members = append(members, redis.Z{Member: name, Score: float64(at)})
 	}
 
+	keep := cmp.Or(t.Keep, valueTime)
 	for batch := range slices.Chunk(members, batchFields) {
-		dropUntil := int64(batch[0].Score - valueTime.Seconds())
+		dropUntil := int64(batch[0].Score - keep.Seconds())
 		_, err := t.Client.Pipelined(ctx, func(p redis.Pipeliner) error {
 			p.ZAddGT(ctx, t.key(), batch...)
 			p.ZRemRangeByScore(ctx, t.key(), "-inf", fmt.Sprint(dropUntil))
-			return p.Expire(ctx, t.key(), valueTime).Err()
+			return p.Expire(ctx, t.key(), keep).Err()
 		})
 		if err != nil {
 			return err

@@ -20,10 +20,7 @@ func (s *Server) record(c fiber.Ctx, event audit.Event, changes ...replicated.Ch
 	event.Address = s.auth.accounts().clientIP(credentialsOf(c)).String()
 	changes = append(changes, s.opts.Audit.Record(event)...)
 
-	receipt := s.opts.Shared.Commit(context.WithoutCancel(c.Context()), changes...)
-	receipt.IsAlone = !receipt.Durable && s.opts.IsAlone()
-
-	return receipt
+	return s.opts.Shared.Commit(context.WithoutCancel(c.Context()), changes...)
 }
 
 var errNotCurrent = errors.New("this node may have missed changes, and cannot fetch them")
@@ -37,10 +34,6 @@ var errNotCurrent = errors.New("this node may have missed changes, and cannot fe
 // because taking access away must stay possible during an outage. They pass the error to [warnIfStale] and
 // [preferStaleError].
 func (s *Server) refresh(c fiber.Ctx) (stale error) {
-	if s.opts.IsAlone() {
-		return nil
-	}
-
 	err := s.opts.Shared.Refresh(c.Context())
 	if err != nil {
 		return fmt.Errorf("%w: %v", errNotCurrent, err) //nolint:errorlint // two %w would be listed as two errors

@@ -22,6 +22,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/state"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
@@ -102,8 +103,7 @@ func start(t *testing.T, token string) *testPort {
 }
 
 // startWith serves a port until the test ends. It fills in the options that are missing. The node is called "me", and
-// has the route /hello with a limit by address named "api". It has no Redis, so no change is durable, and each gets a
-// 202.
+// has the route /hello with a limit by address named "api". Unless Shared is set, it is a single node with a disk.
 func startWith(t *testing.T, o Options) *testPort {
 	t.Helper()
 
@@ -112,6 +112,11 @@ func startWith(t *testing.T, o Options) *testPort {
 	o.AllowedHosts = []string{"gateway.internal", "gateway.example"}
 	o.Log = zerolog.New(&p.logs)
 	o.Now = p.clock.Now
+	if o.Shared == nil {
+		disk := testutil.Must(state.Open(state.Options{Dir: t.TempDir()}))
+		t.Cleanup(func() { _ = disk.Close() })
+		o.Shared = replicated.NewGroup(replicated.Options{Now: o.Now, Disk: disk})
+	}
 	p.options = withDefaults(o)
 
 	p.server = New(p.options)
@@ -149,10 +154,8 @@ func withDefaults(o Options) Options {
 		o.RouteDetail = func(int, bool) (status.RouteDetail, bool) { return status.RouteDetail{}, false }
 	}
 
-	o.IsAlone = func() bool { return false }
 	if o.Shared == nil {
 		o.Shared = replicated.NewGroup(replicated.Options{Now: o.Now})
-		o.IsAlone = func() bool { return true }
 	}
 	o.Keys = apikeys.New(o.Shared, nil)
 	o.Audit = audit.New(o.Shared, "me", o.Log)

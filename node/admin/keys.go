@@ -105,33 +105,34 @@ func (s *Server) addKey(c fiber.Ctx) error {
 		return rejectKey(info.Name, err)
 	}
 
-	isDurable, err := s.commitSecret(c, added)
-	if err != nil {
+	if err := s.commitSecret(c, added); err != nil {
 		return rejectKey(info.Name, err)
 	}
 
 	event := audit.Event{Action: audit.AddKey, Subject: info.Name, Old: "none", New: describeKey(info)}
 	receipt := s.record(c, event, added.Changes...)
-	receipt.Durable = isDurable // report whether the key is durable, even if its audit event is not
+	receipt.Durable = true // the key is durable, even if its audit event is not
 
 	response := newKeyResponse{Key: added.Key, Info: added.Info, Receipt: receipt}
-	return sendJSON(c, statusOf(receipt, fiber.StatusCreated), response)
+	return sendJSON(c, fiber.StatusCreated, response)
 }
 
-var errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another node; " +
-	"the log of this node has the cause")
+var errNotDurable = errors.New("the key cannot be stored")
 
-// commitSecret commits a new secret to the cluster. If the commit is not durable, the secret would be lost with this
-// node, so it discards the secret and returns errNotDurable before anybody relies on it. The exception is a standalone
-// node, where nothing can be durable: it keeps the secret, and returns false without an error.
-func (s *Server) commitSecret(c fiber.Ctx, added apikeys.NewSecret) (isDurable bool, err error) {
-	isDurable = s.opts.Shared.Commit(context.WithoutCancel(c.Context()), added.Changes...).Durable
-	if isDurable || s.opts.IsAlone() {
-		return isDurable, nil
+// commitSecret commits a new secret to the cluster. If the commit is not durable, the secret could be lost or work
+// on some nodes only. So it discards the secret before anybody relies on it, and the error wraps errNotDurable.
+func (s *Server) commitSecret(c fiber.Ctx, added apikeys.NewSecret) error {
+	receipt := s.opts.Shared.Commit(context.WithoutCancel(c.Context()), added.Changes...)
+	if receipt.Durable {
+		return nil
 	}
 
 	s.opts.Shared.Publish(added.Discard())
-	return false, errNotDurable
+	if receipt.Warning != "" {
+		return fmt.Errorf("%w: %s", errNotDurable, receipt.Warning)
+	}
+	return fmt.Errorf("%w in Redis or, without Redis, on another node; the log of this node has the cause",
+		errNotDurable)
 }
 
 // updateKey responds to PATCH /keys/NAME. The body is a JSON merge patch (RFC 7396): null removes a claim, all claims
@@ -222,7 +223,7 @@ func (s *Server) rotateKey(c fiber.Ctx) error {
 	if err != nil {
 		return rejectKey(name, err)
 	}
-	if _, err := s.commitSecret(c, added); err != nil {
+	if err := s.commitSecret(c, added); err != nil {
 		return rejectKey(name, err)
 	}
 
@@ -274,7 +275,7 @@ func (s *Server) deleteKey(c fiber.Ctx) error {
 	// If the stored keys were not loaded yet, Delete could only record the name, without checking that it matches a
 	// key. Report that as not durable, so that the client repeats the request.
 	receipt.Durable = receipt.Durable && wasLoaded
-	if !receipt.Durable && !s.opts.IsAlone() {
+	if !receipt.Durable {
 		s.pendingDeletions.Store(name, changes)
 	}
 	receipt = s.warnIfConfigured(name, receipt)

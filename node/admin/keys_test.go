@@ -20,8 +20,9 @@ func TestNullRemovesAllClaims(t *testing.T) {
 	expectClaims := func(request, body string, want int) {
 		t.Helper()
 		got := port.send(request, body, bearer("token"))
-		if keys, _ := port.options.Keys.Recent(1); got.Code != http.StatusAccepted || len(keys[0].Claims) != want {
-			t.Errorf("%s: got %d and %+v, want 202 and %d claims", body, got.Code, keys, want)
+		isSuccess := got.Code == http.StatusOK || got.Code == http.StatusCreated
+		if keys, _ := port.options.Keys.Recent(1); !isSuccess || len(keys[0].Claims) != want {
+			t.Errorf("%s: got %d and %+v, want success and %d claims", body, got.Code, keys, want)
 		}
 	}
 	expectClaims("POST /keys", `{"name": "shop", "claims": {"plan": "pro", "team": "a"}}`, 2)
@@ -79,9 +80,10 @@ func TestDeletionAsksTheMembersForAnUnknownKey(t *testing.T) {
 				groups := map[string]*replicated.Group{}
 				for _, name := range []string{"a", "b"} {
 					groups[name] = replicated.NewGroup(replicated.Options{
-						Self:    name,
-						Now:     time.Now,
-						Members: func() []string { return test.members },
+						Self:     name,
+						Now:      time.Now,
+						Members:  func() []string { return test.members },
+						Expected: func() int { return 2 },
 						Send: func(to []string, message []byte) {
 							if g := groups[to[0]]; g != nil {
 								go func() { _ = g.Merge(message) }()

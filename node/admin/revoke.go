@@ -53,7 +53,7 @@ func (s *Server) revoke(c fiber.Ctx) error {
 
 	// If an API key has this name, the administrator may have meant the key, so warn that it still works. This must not
 	// be an error, or customers could keep their JWTs from being revoked by creating an API key with their user name.
-	if s.opts.Keys.Has(entry.User) {
+	if receipt.Warning == "" && s.opts.Keys.Has(entry.User) {
 		receipt.Warning = fmt.Sprintf("only JWTs are revoked; the API key %q still works until you delete it",
 			entry.User)
 	}

@@ -177,9 +177,8 @@ func (a *app) changeAndShow[T any](method, path string, body any, format func(T)
 		return err
 	}
 
-	// The exit code exitPartial tells scripts to repeat the command. That would not help on a standalone node, which
-	// has neither Redis nor other members, and so can never make a change durable.
-	if !result.Durable && !result.IsAlone {
+	// The exit code exitPartial tells scripts to repeat the command.
+	if !result.Durable {
 		return exitError{code: exitPartial}
 	}
 	return nil

@@ -46,16 +46,15 @@ routes:
 	admin.succeeds("audit", `delete_key +shop`)
 }
 
-// Repeating the command would not help, and a script with set -e would stop.
-func TestChangeOnSingleNodeOnlyWarns(t *testing.T) {
+func TestChangeOnSingleNodeIsDurable(t *testing.T) {
 	t.Parallel()
 	admin := startOperatorWithoutRedis(t, protectedRoute)
 
-	key := admin.succeeds("keys add shop", `warning: .*not durable`)
+	key := admin.succeeds("keys add shop", onlyAKey)
 	admin.expectStatusWith(200, key)
-	admin.succeeds("keys delete shop --json", `"durable": false`)
-	admin.succeeds("revoke --user ann", `warning: .*not durable`)
-	admin.succeeds("cache purge --all", `warning: .*not durable`)
+	admin.succeeds("keys delete shop --json", `"durable": true`)
+	admin.succeeds("revoke --user ann", `^revoked user ann\n$`)
+	admin.succeeds("cache purge --all", `^purged everything\n$`)
 }
 
 // Here, repeating the command helps once Redis is back, so a script must be able to notice.

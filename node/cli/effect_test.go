@@ -102,7 +102,7 @@ func TestChangeOfKeyThatIsAlsoConfiguredWarns(t *testing.T) {
 	t.Parallel()
 
 	admin := startOperatorWithoutRedis(t, protectedRoute)
-	admin.succeeds("keys add shop", `not durable`) // there is no Redis
+	admin.succeeds("keys add shop", onlyAKey)
 
 	configuredKey := `api_keys: [{name: shop, hash: "sha256:` + strings.Repeat("ab", 32) + `"}]`
 	admin.Replace(configWithoutRedis(protectedRoute + configuredKey))

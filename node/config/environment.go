@@ -39,6 +39,7 @@ func (c *Config) environmentDefaults() []environmentDefault {
 		{key: "server.proxy_protocol", variable: "PROXY_PROTOCOL", field: &c.Server.ProxyProtocol},
 		{key: "server.load_balancer", variable: "LOAD_BALANCER_ADDR", field: &c.Server.LoadBalancer},
 		{key: "server.drain_delay_ms", variable: "DRAIN_DELAY_MS", field: &c.Server.DrainDelayMS},
+		{key: "server.state_dir", variable: "STATE_DIRECTORY", field: &c.Server.StateDir},
 
 		{key: "admin.host", variable: "ADMIN_HOST", field: &c.Admin.Host},
 		{key: "admin.port", variable: "ADMIN_PORT", field: &c.Admin.Port},

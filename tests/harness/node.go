@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
@@ -80,6 +81,7 @@ func (n *Node) start(options node.Options) *Node {
 	if options.Lookup == nil {
 		options.Lookup = lookup(nil) // a REDIS_ADDR in the developer's shell must not reach the node
 	}
+	options.Lookup = WithStateBeside(n.File, options.Lookup)
 
 	gateway, err := node.New(options)
 	if err != nil {
@@ -138,6 +140,23 @@ func lookup(env []string) func(string) (string, bool) {
 		}
 		return "", false
 	}
+}
+
+// WithStateBeside adds the default STATE_DIRECTORY of tests to an environment, see [StateDirectory].
+func WithStateBeside(configPath string, environment strictyaml.Lookup) strictyaml.Lookup {
+	return func(name string) (string, bool) {
+		value, isSet := environment(name)
+		if name == "STATE_DIRECTORY" && !isSet {
+			return StateDirectory(configPath), true
+		}
+		return value, isSet
+	}
+}
+
+// StateDirectory returns where a node keeps its state unless the test sets STATE_DIRECTORY. So a start with the same
+// configuration file is a restart, and one with a new file is a new machine.
+func StateDirectory(configPath string) string {
+	return filepath.Join(filepath.Dir(configPath), "state")
 }
 
 // For returns a handle to the same node whose requests report their failures to tb. Subtests need it for a node that

@@ -51,7 +51,6 @@ func command(program string, env []string, args ...string) *exec.Cmd {
 	cmd := exec.Command(program, args...)
 	cmd.Env = []string{
 		"PATH=" + os.Getenv("PATH"),
-		"HOME=" + os.Getenv("HOME"),
 		"GOCOVERDIR=" + os.Getenv("GOCOVERDIR"),
 		runAsGateway + "=1",
 	}
@@ -145,6 +144,7 @@ func StartCommand(tb testing.TB, cmd *exec.Cmd, path string, c Config) *Node {
 func (n *Node) spawn(cmd *exec.Cmd) {
 	n.tb.Helper()
 	cmd.Args = append(cmd.Args, "-config", n.File)
+	cmd.Env = append([]string{"STATE_DIRECTORY=" + StateDirectory(n.File)}, cmd.Environ()...) // the last one wins
 	n.Process = Spawn(n.tb, cmd)
 	n.stop = n.Terminate
 }

@@ -69,6 +69,9 @@ func TestProblemsOfNodes(t *testing.T) {
 		View{Members: []Member{{Name: "a"}, {Name: "b", LoadBalancerFailure: "nginx:8080: no response within 5s"}}},
 		"node b cannot reach a gateway through the load balancer: nginx:8080: no response within 5s")
 
+	expectFindings(t, "a full disk", View{Members: []Member{{Name: "a", StateFailure: "no space left on device"}}},
+		"the state file cannot be written on node a: no space left on device")
+
 	expectFindings(t, "another configuration", View{Members: []Member{{Name: "a", Drifted: true}}},
 		"the configuration of node a differs from the majority")
 
