@@ -48,15 +48,15 @@ func bootFile(t *testing.T, file string, env ...string) *harness.Node {
 	return node
 }
 
-// bootCluster starts processes that form one cluster, each with its own disk. The first has no cluster.join, so it
-// starts without waiting for peers, and only its state file tells it that it has any.
+// bootCluster starts processes that form one cluster, each with its own disk. Each joins the earlier ones, so none
+// waits for peers if they start in this order. Only its state file tells the first that it has any.
 func bootCluster(t *testing.T, size int, config harness.Config) (nodes []*harness.Node) {
 	t.Helper()
 	addresses := testutil.Addresses(testutil.Ports(t, size))
-	for _, address := range addresses {
+	for i, address := range addresses {
 		config.Bind = address
+		config.Join = strings.Join(addresses[:i], ",")
 		nodes = append(nodes, bootConfig(t, config))
-		config.Join = addresses[0]
 	}
 
 	harness.WaitForMembers(t, nodes)
