@@ -26,6 +26,9 @@ const (
 	loadTimeout = time.Second
 	// maxReads bounds the concurrent reads, because each blocks a thread if the disk hangs.
 	maxReads = 16
+	// maxRows bounds the callers of a quota in one period, if strangers can invent its keys. Otherwise they could fill
+	// the disk, which also stores the revocations. Further callers are counted only in memory.
+	maxRows = 100_000
 )
 
 var errDiskHangs = errors.New("the disk does not respond")
@@ -52,6 +55,9 @@ type disk struct {
 type savedCount struct {
 	used  int // in tokens
 	terms Terms
+
+	// hasRow is false if the disk has no count: the caller has used nothing, or its table is full, see maxRows.
+	hasRow bool
 }
 
 // format returns the count as [parseCount] reads it. The disk needs no totals and no time, because it has one writer.
@@ -132,7 +138,7 @@ func (s *Set) load(c *counter, table ledger.Table) error {
 		return nil
 	}
 
-	s.disk.saved[c] = savedCount{used: stored.used, terms: stored.terms}
+	s.disk.saved[c] = savedCount{used: stored.used, terms: stored.terms, hasRow: value != ""}
 	c.unreported += stored.used
 	if c.lastRequest.at == 0 {
 		c.lastRequest.terms = stored.terms

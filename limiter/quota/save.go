@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
@@ -186,24 +187,40 @@ func (s *Set) loadAll(counters []*counter) (err error) {
 // be evicted meanwhile, and its successor would load the old count.
 func (s *Set) saveBatch(counters []*counter) error {
 	written := make(map[*counter]savedCount, len(counters))
-	counts := make([]ledger.Count, 0, len(counters))
+	addedRows := map[ledger.Table]int{}
+	change := s.startChange()
+
 	for _, c := range counters {
 		s.mu.Lock()
-		_, isLoaded := s.disk.saved[c]
+		saved, isLoaded := s.disk.saved[c]
 		_, isDirty := s.dirty[c]
 		current := savedCount{used: c.unreported, terms: c.lastRequest.terms}
 		count := ledger.Count{Table: tableOf(c), Key: c.key, ExpiresAt: expiryOf(c)}
+		count.AddsRow = !saved.hasRow && hasInventedKeys(c.limit)
 		s.mu.Unlock()
 
-		if isLoaded && isDirty {
-			written[c] = current
-			count.Value = current.format()
-			counts = append(counts, count)
+		if !isLoaded || !isDirty {
+			continue
 		}
+
+		table := count.Table
+		if count.AddsRow && s.disk.ledger.Rows(table)+addedRows[table] >= maxRows {
+			// The counter passes for saved, so that it can be evicted. It limits its caller until then.
+			written[c] = current
+			loss := ledger.Loss{Period: table.Period, Cause: ledger.Dropped, LimitID: table.LimitID}
+			change.Losses = append(change.Losses, loss)
+			continue
+		}
+		if count.AddsRow {
+			addedRows[table]++
+		}
+
+		current.hasRow = true
+		written[c] = current
+		count.Value = current.format()
+		change.Counts = append(change.Counts, count)
 	}
 
-	change := s.startChange()
-	change.Counts = counts
 	if err := s.disk.ledger.Save(change); err != nil {
 		return err
 	}
@@ -212,6 +229,12 @@ func (s *Set) saveBatch(counters []*counter) error {
 		s.noteSaved(c, count)
 	}
 	return nil
+}
+
+// hasInventedKeys reports whether strangers can add callers to a quota. A quota by user or claim counts its anonymous
+// callers by address, with the same scope and "ip:" before its ID.
+func hasInventedKeys(l *limiter.Limit) bool {
+	return !limiter.IsCustomerScope(l.Scope) || strings.HasPrefix(l.ID, "ip:")
 }
 
 // expiryOf returns until when the count of c is kept, as in Redis. The store must be locked.

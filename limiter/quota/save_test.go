@@ -237,6 +237,57 @@ func TestFullDiskBoundsMemoryAndRecordsTheLoss(t *testing.T) {
 	})
 }
 
+// Strangers must not fill the disk, nor make the export of another quota warn.
+func TestInventedCallersGetABoundedNumberOfRows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := newFakeDisk()
+		ann := strictQuota()
+		byHeader := monthly(limiter.Limit{ID: "header", Capacity: 2})
+		byHeader.Scope = limiter.ScopeHeader
+		early := limiter.Bucket{Limit: byHeader, Key: "early"}
+		late := limiter.Bucket{Limit: byHeader, Key: "late"}
+
+		node := startOnDisk(t, disk, byHeader, ann.Limit)
+		sendRequest(t, node.Set, early)
+		time.Sleep(time.Second)
+		sendFromCrowd(t, node.Set, byHeader, maxRows+100)
+		node.stopCleanly()
+
+		node = startOnDisk(t, disk, byHeader, ann.Limit)
+		admitted := 0
+		written := disk.writesDuring(func() {
+			for range 3 {
+				admitted += sendRequests(t, node.Set, 1, late)
+				time.Sleep(time.Second)
+			}
+		})
+		if admitted != 2 || written != 0 {
+			t.Errorf("a further caller got %d requests and %d writes, want 2 and 0", admitted, written)
+		}
+
+		sendRequest(t, node.Set, early)
+		sendRequest(t, node.Set, ann)
+		expectExport(t, node.Set, byHeader, CurrentPeriod, maxRows+1, "no room for more callers") // early has 2
+		expectExport(t, node.Set, ann.Limit, CurrentPeriod, 1, "")
+	})
+}
+
+func TestOnlyVerifiedCallersHaveUnboundedRows(t *testing.T) {
+	for _, test := range []struct {
+		id, scope   string
+		wantBounded bool
+	}{
+		{"name:calls", limiter.ScopeUser, false},
+		{"name:calls", limiter.ScopeClaim, false},
+		{"name:calls", limiter.ScopeIP, true},
+		{"ip:name:calls", limiter.ScopeUser, true},
+	} {
+		if got := hasInventedKeys(&limiter.Limit{ID: test.id, Scope: test.scope}); got != test.wantBounded {
+			t.Errorf("%s by %s: bounded is %v, want %v", test.id, test.scope, got, test.wantBounded)
+		}
+	}
+}
+
 func TestExportWarnsThatThereWereOtherNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := newFakeDisk()

@@ -34,6 +34,7 @@ type tableEntry struct {
 	LimitID   string    `json:"limit"`
 	Period    string    `json:"period"`
 	ExpiresAt time.Time `json:"expires_at"`
+	Rows      int       `json:"rows,omitzero"` // see [Count.AddsRow]
 }
 
 // Loss says that the counts of a period may be incomplete.
@@ -41,6 +42,9 @@ type Loss struct {
 	Period string    `json:"period"`
 	Cause  Cause     `json:"cause"`
 	At     time.Time `json:"at"` // when it was first noticed
+
+	// LimitID is set if only the table of this quota is incomplete, because it was full.
+	LimitID string `json:"limit,omitempty"`
 }
 
 // Cause is the reason for a [Loss]. Later releases can add more.
@@ -62,6 +66,10 @@ func (l Loss) Warning() string {
 		return "the node did not stop cleanly before " + at +
 			", and lost the usage that it had not saved, which is at most a second if its disk was working"
 	case Dropped:
+		if l.LimitID != "" {
+			return "the state file has had no room for more callers of " + l.LimitID + " since " + at +
+				", so the later ones are missing"
+		}
 		return "the node lost usage around " + at + ", because its disk did not store it"
 	case OtherNodes:
 		return "several nodes ran without Redis at " + at + ", and the usage on the other nodes is missing"
@@ -116,16 +124,26 @@ func (x *index) begin(now time.Time) {
 	}
 }
 
-// addTable lists a table, or extends its life.
-func (x *index) addTable(name string, table Table, expiresAt time.Time) {
-	if expiresAt.After(x.Tables[name].ExpiresAt) {
-		x.Tables[name] = tableEntry{LimitID: table.LimitID, Period: table.Period, ExpiresAt: expiresAt.UTC()}
+// addCount lists the table of a count, or updates its entry.
+func (x *index) addCount(tableName string, count Count) {
+	entry := x.Tables[tableName]
+	entry.LimitID = count.Table.LimitID
+	entry.Period = count.Table.Period
+
+	if count.ExpiresAt.After(entry.ExpiresAt) {
+		entry.ExpiresAt = count.ExpiresAt.UTC()
 	}
+	if count.AddsRow {
+		entry.Rows++
+	}
+	x.Tables[tableName] = entry
 }
 
-// addLoss records a loss, unless its period has one with the same cause. So a node that keeps crashing adds nothing.
+// addLoss records a loss, unless a known one differs only in its time. So a node that keeps crashing adds nothing.
 func (x *index) addLoss(loss Loss, now time.Time) {
-	isSame := func(known Loss) bool { return known.Period == loss.Period && known.Cause == loss.Cause }
+	isSame := func(known Loss) bool {
+		return known.Period == loss.Period && known.Cause == loss.Cause && known.LimitID == loss.LimitID
+	}
 	if !slices.ContainsFunc(x.Losses, isSame) {
 		loss.At = now.UTC()
 		x.Losses = append(x.Losses, loss)

@@ -57,6 +57,7 @@ type Count struct {
 	Key       string
 	Value     string
 	ExpiresAt time.Time // the table is kept at least until then
+	AddsRow   bool      // the key is new, and counts towards [Ledger.Rows]
 }
 
 // Ledger is the part of a state file that has the counts. Only one goroutine at a time may call the methods that change
@@ -109,6 +110,9 @@ func (l *Ledger) Tables() map[Table]time.Time {
 	return tables
 }
 
+// Rows returns how many counts were saved in a table with [Count.AddsRow].
+func (l *Ledger) Rows(table Table) int { return l.index.Load().Tables[table.name()].Rows }
+
 // ID returns a random name for the counts in the ledger. [Ledger.Clear] ends it, and the next count gets a new one.
 func (l *Ledger) ID() string { return l.index.Load().ID }
 
@@ -146,7 +150,7 @@ func (l *Ledger) Save(change Change) error {
 		}
 		name := names[count.Table]
 
-		next.addTable(name, count.Table, count.ExpiresAt)
+		next.addCount(name, count)
 		records = append(records, state.Record{Table: name, Key: count.Key, Value: []byte(count.Value)})
 	}
 	return l.write(next, records)
