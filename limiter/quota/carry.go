@@ -20,6 +20,8 @@ var carryScript string
 
 // carryOver moves all counts from the ledger to Redis, and tries that until it succeeds or the Set is closed.
 func (s *Set) carryOver(counts *ledger.Ledger) {
+	defer close(s.carried)
+
 	var lostPeriods []string
 	for _, loss := range counts.Losses() {
 		lostPeriods = append(lostPeriods, loss.Period)
@@ -51,6 +53,19 @@ func (s *Set) carryOver(counts *ledger.Ledger) {
 	})
 	if isCleared {
 		s.log.Info().Msg("limiter: carried the counts of quotas over from the state file to redis")
+	}
+}
+
+// awaitCarryOver waits until carryOver has noticed [Set.stop], unless the disk hangs. The next start carries the rest.
+func (s *Set) awaitCarryOver() {
+	if s.carried == nil {
+		return
+	}
+
+	select {
+	case <-s.carried:
+	case <-time.After(saveTimeout):
+		s.log.Warn().Err(errDiskHangs).Msg("limiter: stopping before the counts of quotas are carried over to redis")
 	}
 }
 

@@ -111,3 +111,21 @@ func TestExportWarnsUntilTheCountsAreCarriedOver(t *testing.T) {
 		expectExport(t, witness, ann.Limit, CurrentPeriod, 30, "")
 	})
 }
+
+func TestDiskThatHangsInTheCarryOverDoesNotKeepTheNodeFromStopping(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := diskWith(t, 30, strictQuota())
+		hung, release := hang()
+		defer release()
+		disk.setFaults(noFault, hung)
+		node := startWithRedisAndDisk(t, newRedisInBubbleTime(t), disk)
+		time.Sleep(settleWait)
+
+		start := time.Now()
+		node.stopCleanly()
+
+		if took := time.Since(start); took > saveTimeout+patientTime {
+			t.Errorf("stopping took %v, want about %v", took, saveTimeout)
+		}
+	})
+}

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
+	"time"
 
 	"github.com/rs/zerolog"
 
@@ -19,13 +19,27 @@ const (
 	fileKey   = "unsent"
 )
 
+const (
+	// retryInterval is the time after which a failed save is repeated.
+	retryInterval = time.Second
+	// closeTimeout is how long a stopping node waits for the last save.
+	closeTimeout = 5 * time.Second
+)
+
+// File is the part of a [state.File] that a [Saver] uses.
+type File interface {
+	Write(records ...state.Record) error
+	Get(table, key string) ([]byte, error)
+	Dir() string
+}
+
 // Saver keeps a node's announcements of unsent usage in its state file. Otherwise, if the only node or all nodes ended
 // during a Redis outage, nobody would be left to warn of the usage that they had admitted.
 //
 // It saves no entries of other nodes. It could miss their tombstones while it is stopped, and then warn in vain.
 type Saver struct {
 	tracker *Tracker
-	file    *state.File
+	file    File
 	log     zerolog.Logger
 
 	nodes []string // this process, and the earlier ones whose entries the file had
@@ -33,12 +47,12 @@ type Saver struct {
 
 	changed chan struct{} // has a value if the record may have changed
 	stop    chan struct{}
-	running sync.WaitGroup
+	stopped chan struct{} // is closed after the last save
 }
 
 // StartSaver adds what earlier processes have left in the file to the tracker. The caller must call [Saver.Notify]
 // whenever the tracker broadcasts, and [Saver.Close] after its last change.
-func StartSaver(tracker *Tracker, file *state.File, log zerolog.Logger) (*Saver, error) {
+func StartSaver(tracker *Tracker, file File, log zerolog.Logger) (*Saver, error) {
 	saved, err := file.Get(fileTable, fileKey)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the record of lost usage: %w", err)
@@ -63,8 +77,9 @@ func StartSaver(tracker *Tracker, file *state.File, log zerolog.Logger) (*Saver,
 		saved:   saved,
 		changed: make(chan struct{}, 1),
 		stop:    make(chan struct{}),
+		stopped: make(chan struct{}),
 	}
-	s.running.Go(s.run)
+	go s.run()
 	return s, nil
 }
 
@@ -76,41 +91,56 @@ func (s *Saver) Notify() {
 	}
 }
 
-// Close writes the last changes.
+// Close writes the last changes. If the disk hangs, it returns after closeTimeout.
 func (s *Saver) Close() {
 	close(s.stop)
-	s.running.Wait()
-	s.save()
+
+	select {
+	case <-s.stopped:
+	case <-time.After(closeTimeout):
+		s.log.Error().Msg("limiter: stopping before the state file has the record of lost usage")
+	}
 }
 
 func (s *Saver) run() {
+	defer close(s.stopped)
+
+	var retry <-chan time.Time
 	for {
 		select {
 		case <-s.stop:
+			s.save()
 			return
 		case <-s.changed:
-			s.save()
+		case <-retry:
+		}
+
+		// During an outage of Redis, the tracker may never broadcast again.
+		retry = nil
+		if isSaved := s.save(); !isSaved {
+			retry = time.After(retryInterval)
 		}
 	}
 }
 
-// save writes the entries unless the file has them. After an error, the next call tries again.
-func (s *Saver) save() {
+// save writes the entries unless the file has them.
+func (s *Saver) save() (isSaved bool) {
 	value := s.encode()
 	if bytes.Equal(value, s.saved) {
-		return
+		return true
 	}
 
 	if err := s.file.Write(state.Record{Table: fileTable, Key: fileKey, Value: value}); err != nil {
 		// The node's status reports a file that cannot be written.
 		s.log.Debug().Err(err).Msg("limiter: cannot save the record of lost usage")
-		return
+		return false
 	}
 
 	s.saved = value
 	if value != nil {
 		s.log.Info().Msg("limiter: saved which periods have usage that redis lacks")
 	}
+	return true
 }
 
 // encode returns the value for the file, which is nil if all usage has been sent.

@@ -1,6 +1,7 @@
 package losses
 
 import (
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,7 +22,7 @@ func openStateFile(t *testing.T) *state.File {
 
 // startSavedTracker returns the tracker of a process that uses the file. Its saver is not closed before the test ends,
 // so to the next process, it looks as if it had crashed.
-func startSavedTracker(t *testing.T, node string, file *state.File) *Tracker {
+func startSavedTracker(t *testing.T, node string, file File) *Tracker {
 	t.Helper()
 	tracker := New(nil, node, nil, nil)
 	saver := testutil.Must(StartSaver(tracker, file, zerolog.Nop()))
@@ -52,6 +53,63 @@ func TestUnsentUsageIsRememberedAcrossCrashes(t *testing.T) {
 		}
 		if got := third.Warnings("2000-02", time.Now()); len(got) != 0 {
 			t.Errorf("got %q for the period of the second process, want no warning", got)
+		}
+	})
+}
+
+// faultyFile is a state file whose writes first call fault, which can fail or block.
+type faultyFile struct {
+	*state.File
+
+	fault func() error
+}
+
+func (f faultyFile) Write(records ...state.Record) error {
+	if err := f.fault(); err != nil {
+		return err
+	}
+	return f.File.Write(records...)
+}
+
+func TestFailedSaveIsRepeatedWithoutAnotherChange(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		file := openStateFile(t)
+		repairedAt := time.Now().Add(time.Minute)
+		fullForAMinute := func() error {
+			if time.Now().Before(repairedAt) {
+				return errors.New("no space left on device")
+			}
+			return nil
+		}
+
+		first := startSavedTracker(t, "first", faultyFile{File: file, fault: fullForAMinute})
+		first.SetUnsent([]string{"2000-01"}, time.Now())
+		time.Sleep(time.Minute + retryInterval)
+		synctest.Wait()
+
+		if got := startSavedTracker(t, "second", file).Warnings("2000-01", time.Now()); len(got) != 1 {
+			t.Errorf("got %q, want one warning", got)
+		}
+	})
+}
+
+func TestHungDiskDoesNotKeepTheSaverFromClosing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		hang := func() error {
+			<-t.Context().Done()
+			return t.Context().Err()
+		}
+		tracker := New(nil, "first", nil, nil)
+		saver := testutil.Must(StartSaver(tracker, faultyFile{File: openStateFile(t), fault: hang}, zerolog.Nop()))
+		tracker.SetUnsent([]string{"2000-01"}, time.Now())
+
+		start := time.Now()
+		saver.Close()
+
+		if took := time.Since(start); took != closeTimeout {
+			t.Errorf("closing took %v, want %v", took, closeTimeout)
 		}
 	})
 }
