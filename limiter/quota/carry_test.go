@@ -129,3 +129,26 @@ func TestDiskThatHangsInTheCarryOverDoesNotKeepTheNodeFromStopping(t *testing.T)
 		}
 	})
 }
+
+func TestExportWarnsOfThePeriodsThatARemovedRedisHasCounted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const warning = "Redis was removed"
+		disk := newFakeDisk()
+		ann := limiter.Bucket{Key: "ann", Limit: daily(limiter.Limit{Capacity: 100})}
+		node := startWithRedisAndDisk(t, newRedisInBubbleTime(t), disk)
+		node.UseQuotas([]*limiter.Limit{ann.Limit})
+		sendRequests(t, node.Set, 30, ann)
+		time.Sleep(settleWait)
+		node.stopCleanly()
+
+		node = startOnDisk(t, disk, ann.Limit)
+		sendRequests(t, node.Set, 2, ann)
+		expectExport(t, node.Set, ann.Limit, CurrentPeriod, 2, warning)
+		node.stopCleanly()
+
+		time.Sleep(25 * time.Hour)
+		node = startOnDisk(t, disk, ann.Limit)
+		expectExport(t, node.Set, ann.Limit, PreviousPeriod, 2, warning)
+		expectExport(t, node.Set, ann.Limit, CurrentPeriod, 0, "")
+	})
+}

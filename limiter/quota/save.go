@@ -28,6 +28,9 @@ const (
 // disk, it waits until a crash would be noticed in their periods, see package ledger.
 func (s *Set) UseQuotas(quotas []*limiter.Limit) {
 	if s.disk == nil {
+		if len(quotas) > 0 {
+			s.noteRedis()
+		}
 		return
 	}
 
@@ -35,8 +38,14 @@ func (s *Set) UseQuotas(quotas []*limiter.Limit) {
 	s.disk.quotas = quotas
 	s.mu.Unlock()
 
-	if len(quotas) > 0 {
-		_ = s.awaitSave(s.ctx) // is logged and repeated
+	if len(quotas) == 0 {
+		return
+	}
+
+	redisUntil := s.disk.ledger.RedisUntil()
+	_ = s.awaitSave(s.ctx) // is logged and repeated
+	if !s.disk.ledger.RedisUntil().Equal(redisUntil) {
+		s.log.Warn().Msg("limiter: redis is no longer configured, so quotas lack the usage that was counted there")
 	}
 }
 

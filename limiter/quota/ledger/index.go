@@ -12,6 +12,7 @@ import (
 const (
 	indexTable = "quota"
 	indexKey   = "index"
+	redisKey   = "redis" // see [Ledger.NoteRedis]
 
 	// version is that of the index and of the tables that it lists.
 	version = 1
@@ -25,6 +26,7 @@ type index struct {
 	Version       int                   `json:"version"`
 	ID            string                `json:"id,omitempty"`
 	CountingSince time.Time             `json:"counting_since,omitzero"`
+	RedisUntil    time.Time             `json:"redis_until,omitzero"`
 	Tables        map[string]tableEntry `json:"tables,omitempty"` // by their names in the file
 	Open          []string              `json:"open,omitempty"`   // see [Change.Open]
 	Losses        []Loss                `json:"losses,omitempty"`
@@ -112,7 +114,7 @@ func (x *index) clone() *index {
 
 // equals compares an index with a changed clone of it.
 func (x *index) equals(other *index) bool {
-	return x.ID == other.ID && maps.Equal(x.Tables, other.Tables) &&
+	return x.ID == other.ID && x.RedisUntil.Equal(other.RedisUntil) && maps.Equal(x.Tables, other.Tables) &&
 		slices.Equal(x.Open, other.Open) && slices.Equal(x.Losses, other.Losses)
 }
 

@@ -11,7 +11,8 @@
 //
 // The key "index" of the table "quota" has an [index] as JSON. It lists these tables, and is written in the same
 // transaction as their first counts. A release may add fields to the index that others can ignore. Any other change
-// needs a higher version, which earlier releases refuse to open.
+// needs a higher version, which earlier releases refuse to open. The key "redis" of the same table exists if
+// the quotas were last counted in Redis.
 //
 // # Crashes
 //
@@ -65,6 +66,9 @@ type Count struct {
 type Ledger struct {
 	file File
 
+	// hasRedisNote is set until the note that Open has found is replaced by [index.RedisUntil].
+	hasRedisNote bool
+
 	// index is replaced after it was written, and never modified.
 	index atomic.Pointer[index]
 }
@@ -85,7 +89,12 @@ func Open(file File, now time.Time) (*Ledger, error) {
 	}
 	found.Open = nil
 
-	l := &Ledger{file: file}
+	redisNote, err := file.Get(indexTable, redisKey)
+	if err != nil {
+		return nil, err
+	}
+
+	l := &Ledger{file: file, hasRedisNote: len(redisNote) > 0}
 	l.index.Store(found)
 	return l, nil
 }
@@ -118,6 +127,14 @@ func (l *Ledger) ID() string { return l.index.Load().ID }
 
 // CountingSince returns when the first period was opened.
 func (l *Ledger) CountingSince() time.Time { return l.index.Load().CountingSince }
+
+// NoteRedis records that the quotas are counted in Redis, for a later start without it. It is safe for concurrent use.
+func (l *Ledger) NoteRedis() error {
+	return l.file.Write(state.Record{Table: indexTable, Key: redisKey, Value: []byte("1")})
+}
+
+// RedisUntil returns when the ledger last took over from Redis, whose counts it lacks. It is zero if it never has.
+func (l *Ledger) RedisUntil() time.Time { return l.index.Load().RedisUntil }
 
 // Losses returns the faults that can have changed the counts, in the order in which they were noticed.
 func (l *Ledger) Losses() []Loss { return slices.Clone(l.index.Load().Losses) }
@@ -153,7 +170,20 @@ func (l *Ledger) Save(change Change) error {
 		next.addCount(name, count)
 		records = append(records, state.Record{Table: name, Key: count.Key, Value: []byte(count.Value)})
 	}
-	return l.write(next, records)
+
+	takesOver := l.hasRedisNote && len(change.Open) > 0
+	if takesOver {
+		next.RedisUntil = change.Now.UTC()
+		records = append(records, state.Record{Table: indexTable, Key: redisKey})
+	}
+
+	if err := l.write(next, records); err != nil {
+		return err
+	}
+	if takesOver {
+		l.hasRedisNote = false
+	}
+	return nil
 }
 
 // Expire drops the tables and the losses whose time is over.
