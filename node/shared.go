@@ -25,7 +25,7 @@ type sharedState struct {
 	store       *replicated.Store // keeps the maps in Redis; nil without Redis or without cluster.secret_key
 	unseen      *unseenNodes      // nil unless the node has Redis, but no cluster.secret_key
 	keyring     sealed.Keyring    // encrypts the maps and the certificates in Redis
-	keys        cluster.Keys      // the keys that keyring uses
+	keys        cluster.Keys      // the keys that keyring and the state file use
 	revocations *revocation.List
 	apiKeys     *apikeys.Store
 	exceptions  *exceptions.List
@@ -37,13 +37,14 @@ type sharedState struct {
 // key to authenticate the data, anyone who can write to Redis could forge it.
 func (n *Node) buildSharedState(keys cluster.Keys) error {
 	s := &n.shared
+	s.keys = keys
+
 	var uses apikeys.UseStore
 	if n.redis != nil && len(keys) > 0 {
 		if err := s.keyring.Use(keys); err != nil {
 			return err
 		}
 		s.store = replicated.NewStore(redisclient.Hashes{Client: n.redis}, &s.keyring)
-		s.keys = keys
 		uses = redisclient.Times{Client: n.redis, Name: "api_keys"}
 	}
 
@@ -93,18 +94,22 @@ func (n *Node) buildSharedState(keys cluster.Keys) error {
 // both with keys[0], so that the old key can be removed. If a write fails, it only logs the error.
 func (n *Node) useStoreKeys(keys cluster.Keys) error {
 	s := &n.shared
+	if slices.Equal(keys, s.keys) {
+		return nil
+	}
+	s.keys = keys
+
 	if err := n.state.UseKeys(keys); err != nil {
 		n.log.Error().Err(err).Msg("the state file is not sealed with the first cluster.secret_key yet; " +
 			"keep the old key until the disk works again")
 	}
-	if s.store == nil || slices.Equal(keys, s.keys) {
+	if s.store == nil {
 		return nil
 	}
 
 	if err := s.keyring.Use(keys); err != nil {
 		return err
 	}
-	s.keys = keys
 
 	if err := s.group.Reconcile(context.Background()); err != nil { // each Redis call has a timeout
 		n.log.Error().Err(err).Msg("shared state is not stored with the first cluster.secret_key yet; " +

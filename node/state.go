@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/envvar"
@@ -21,12 +23,15 @@ const closeStateTimeout = 5 * time.Second
 
 // openState opens the node's state file. variables are those that its configuration has read.
 func (n *Node) openState(cfg *config.Config, variables map[string]string) (err error) {
+	joinsOthers := slices.ContainsFunc(cfg.Cluster.Join, func(addr string) bool { return addr != "" })
 	options := state.Options{
 		Keys: cfg.Cluster.SecretKey,
 		Now:  n.options.Now,
 		Log:  n.log,
 		// Redis knows which key is right, and the maps are not loaded before it has said so.
 		CanStartAfresh: cfg.Redis.Enabled() && len(cfg.Cluster.SecretKey) > 0,
+		// With the port 0, the same file starts any number of nodes side by side.
+		IsOnlyNode: !cfg.Redis.Enabled() && !joinsOthers && cfg.Server.Port != 0,
 	}
 
 	// A configuration without a file has nothing by which the next start could be recognized.
@@ -70,8 +75,13 @@ func (n *Node) stateFailure() string {
 }
 
 func (n *Node) closeState(context.Context) error {
+	closeFile := n.state.Close
+	if n.background.ctx == nil { // the last step of build sets it
+		closeFile = n.state.Abandon
+	}
+
 	closed := make(chan error, 1)
-	go func() { closed <- n.state.Close() }()
+	go func() { closed <- closeFile() }()
 
 	select {
 	case err := <-closed:
@@ -129,11 +139,16 @@ func describeGateway(path string, cfg *config.Config, variables map[string]strin
 	return gateway, nil
 }
 
-// recordVariables returns a lookup that adds each variable that it reads to variables. An unset one is empty.
-func recordVariables(lookup strictyaml.Lookup, variables map[string]string) strictyaml.Lookup {
+// recordVariables returns a lookup that adds to variables those that tell gateways apart: the ones that the text of the
+// configuration names, and the defaults for Redis and the cluster key. An unset one is empty.
+func recordVariables(lookup strictyaml.Lookup, text []byte, variables map[string]string) strictyaml.Lookup {
 	return func(name string) (string, bool) {
 		value, isSet := lookup(name)
-		variables[name] = value
+
+		base := strings.TrimSuffix(name, "_FILE")
+		if base == "REDIS_ADDR" || base == "CLUSTER_SECRET_KEY" || bytes.Contains(text, []byte("${"+base)) {
+			variables[name] = value
+		}
 		return value, isSet
 	}
 }

@@ -43,7 +43,9 @@ type replica struct {
 
 // disk is the state of the replica on this node's disk.
 type disk struct {
-	restored replica // what the file had at the start; constant after [Group.Restore]
+	// These are constant after [Group.Restore].
+	isRestored bool    // Restore has succeeded; a save before that could make a stale file look current
+	restored   replica // what the file had at the start
 
 	saving chan struct{} // has capacity 1, and holds a value during a save
 	saved  replica       // what the file has now; guarded by saving
@@ -65,10 +67,12 @@ func (g *Group) Restore() error {
 		return err
 	}
 
-	return file.EachSpare(func(spare *state.File) error {
+	err = file.EachSpare(func(spare *state.File) error {
 		_, _, err := g.restore(spare)
 		return err
 	})
+	g.disk.isRestored = err == nil
+	return err
 }
 
 // restore merges the maps of a file, unless it is stale: it could then bring back entries whose tombstones are gone.
@@ -135,15 +139,24 @@ func (g *Group) loadFromDisks() {
 	}
 	nodes := max(g.disk.restored.Nodes, g.expected())
 	others := g.others()
+	now := time.Now()
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
 	for _, m := range g.maps {
+		if m.loaded.Load() {
+			continue
+		}
+
 		restored := 1 // this node
 		for _, member := range others {
+			key := pullKey{m: m, from: member}
 			if m.restoredPeers[member] {
 				restored++
+			} else if _, isPulling := g.pulls[key]; !isPulling {
+				// The next exchange of digests with this member may be many seconds away.
+				g.askLocked(key, pullState{next: firstPage(), progressAt: now}, now)
 			}
 		}
 		if restored >= nodes {
@@ -164,8 +177,8 @@ func (g *Group) saveRegularly(ctx context.Context) {
 	}
 }
 
-// Save returns nil once all entries that the maps have now are synced to the disk, or if the group has no disk. It
-// waits until ctx is done, and for at most ten seconds. Concurrent calls share their transactions.
+// Save returns nil once all entries that the maps have now are synced to the disk, or if the group has not restored
+// them from one. It waits until ctx is done, and for at most ten seconds. Concurrent calls share their transactions.
 func (g *Group) Save(ctx context.Context) error {
 	file := g.options.Disk
 	if file == nil {
@@ -173,6 +186,9 @@ func (g *Group) Save(ctx context.Context) error {
 	}
 	if file.IsReadOnly() {
 		return file.Err()
+	}
+	if !g.disk.isRestored {
+		return nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, saveTimeout)

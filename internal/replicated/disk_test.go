@@ -22,12 +22,16 @@ func (c *testCluster) loadAll() {
 	}
 }
 
-// runFor runs the node's background work for a while.
+// runFor runs the node's background work for a while, and delivers messages meanwhile.
 func (n *testNode) runFor(d time.Duration) {
 	ctx, cancel := context.WithTimeout(n.cluster.t.Context(), d)
 	defer cancel()
-	n.group.Run(ctx)
-	synctest.Wait()
+
+	go n.group.Run(ctx)
+	for ctx.Err() == nil {
+		time.Sleep(time.Millisecond)
+		n.cluster.deliver()
+	}
 }
 
 // savedKeys returns how many keys of the map are in the node's file.
@@ -219,6 +223,22 @@ func TestOldFileDoesNotBringBackWhatWasDeleted(t *testing.T) {
 	}
 }
 
+func TestFailedStartDoesNotRenewAnOldFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node := newClusterWithoutRedis(t, 2, MapOptions{Capacity: 10}).addDisks().nodes[0]
+		node.setAndCommit("key", "valid")
+		time.Sleep(2 * MaxAbsence)
+
+		// A node that fails before Restore still saves when it stops.
+		if err := NewGroup(Options{Disk: node.disk, Now: time.Now}).Save(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		node.restart()
+
+		node.expectEntries(entries{})
+	})
+}
+
 func TestFileOfASingleNodeNeverGetsTooOld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := newClusterWithoutRedis(t, 1, MapOptions{Capacity: 10}).addDisks().nodes[0]
@@ -262,9 +282,6 @@ func TestStartWithoutRedis(t *testing.T) {
 
 				for _, member := range cluster.nodes[:test.returning] {
 					member.restart()
-				}
-				for _, member := range cluster.nodes[1:test.returning] {
-					node.pushPull(member)
 				}
 				node.runFor(diskDelay + time.Second)
 

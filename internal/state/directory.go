@@ -115,21 +115,32 @@ func (o *Options) describe(dir string) error {
 func (o *Options) findPredecessor() string {
 	entries, _ := os.ReadDir(o.Dir)
 
-	var candidates []string
+	var related, candidates []string
 	for _, entry := range entries {
 		dir := filepath.Join(o.Dir, entry.Name())
 		text, _ := os.ReadFile(filepath.Join(dir, gatewayFile))
 
 		var old Gateway
-		if json.Unmarshal(text, &old) == nil && o.Gateway.succeeds(old, o.Adopts) && !isInUse(dir) {
+		isRelated := json.Unmarshal(text, &old) == nil && (old.Config == o.Gateway.Config ||
+			(old.Address == o.Gateway.Address && o.Adopts != AdoptNone))
+		if !isRelated || isInUse(dir) {
+			continue
+		}
+
+		related = append(related, dir)
+		if o.Gateway.succeeds(old, o.Adopts) {
 			candidates = append(candidates, dir)
 		}
 	}
 
-	if len(candidates) != 1 {
-		return ""
+	if len(candidates) == 1 {
+		return candidates[0]
 	}
-	return candidates[0]
+	if len(related) > 0 {
+		o.Log.Warn().Strs("others", related).Str("own", o.ownDirectory()).
+			Msg("starting with an empty state beside that of a similar gateway; see docs/operate/state.md#location")
+	}
+	return ""
 }
 
 // isInUse reports whether a running node has a file in a subdirectory.

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -31,6 +30,9 @@ type Options struct {
 	// CanStartAfresh lets the node start with a new file although it cannot open any of the sealed ones. Set it if
 	// something else tells a wrong key from an empty state.
 	CanStartAfresh bool
+	// IsOnlyNode makes it an error if another node of the gateway is running. Set it if the node could not learn from
+	// elsewhere what that node's file has.
+	IsOnlyNode bool
 
 	// Now is the clock that shows which file was written last. The default is time.Now.
 	Now func() time.Time
@@ -112,16 +114,22 @@ func (f *File) findLatest() (latest string, err error) {
 		return "", err
 	}
 
-	var written time.Time
+	var written, wrongKeyWritten time.Time
 	var wrongKey error
 	isAnyInUse := false
 	for _, path := range paths {
-		candidate, _, err := openForReading(path, f.options.Keys)
+		candidate, h, err := openForReading(path, f.options.Keys)
 		switch {
+		case errors.Is(err, errInUse) && f.options.IsOnlyNode:
+			return "", fmt.Errorf("this gateway is already running, and has locked %s; stop it first, or give "+
+				"several nodes Redis or cluster.join, so that they share their state", path)
 		case errors.Is(err, errInUse):
 			isAnyInUse = true
 		case errors.Is(err, errWrongKey):
-			wrongKey = cmp.Or(wrongKey, err)
+			if wrongKey == nil || h.Written.After(wrongKeyWritten) {
+				wrongKey = err
+				wrongKeyWritten = h.Written
+			}
 		case err != nil:
 			return "", err
 		default:
@@ -133,8 +141,9 @@ func (f *File) findLatest() (latest string, err error) {
 		}
 	}
 
-	// Beside a file that this node or another one can use, such a file is a spare that has missed a key rotation.
-	if wrongKey != nil && latest == "" && !isAnyInUse {
+	// Beside a later file or a running node, such a file is a spare that has missed a key rotation. Otherwise the
+	// node's key is the wrong one.
+	if wrongKey != nil && wrongKeyWritten.After(written) && !isAnyInUse {
 		if !f.options.CanStartAfresh {
 			return "", wrongKey
 		}
@@ -234,6 +243,16 @@ func (f *File) EachSpare(read func(spare *File) error) error {
 	return nil
 }
 
+// Abandon is [File.Close] for a node that has failed to start. It deletes a file that [Open] has created, which the next
+// start would otherwise take for the latest.
+func (f *File) Abandon() error {
+	var err error
+	if f.path != "" && f.written.IsZero() {
+		err = os.Remove(f.path)
+	}
+	return errors.Join(err, f.Close())
+}
+
 func openForWriting(path string) (*bbolt.DB, error) {
 	return bbolt.Open(path, 0o600, &bbolt.Options{
 		Timeout:      time.Second,
@@ -256,12 +275,17 @@ func openVerified(path string, keys []secret.String) (*File, error) {
 	return f, nil
 }
 
-// openForReading opens a file and reads its header. The error can wrap errInUse and errWrongKey.
+// openForReading opens a file and reads its header. The error can wrap errInUse, or errWrongKey, which comes with
+// the header.
 func openForReading(path string, keys []secret.String) (*File, header, error) {
 	f := &File{path: path, readOnly: fs.ErrPermission}
 	var h header
 
 	err := guard(func() (err error) {
+		if info, err := os.Stat(path); err == nil && info.Size() == 0 {
+			return errors.New("it is empty") // bbolt would take it for a new database
+		}
+
 		f.db, err = bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, PreLoadFreelist: true, Timeout: time.Nanosecond})
 		if err != nil {
 			return err
@@ -290,7 +314,7 @@ func openForReading(path string, keys []secret.String) (*File, header, error) {
 
 	if err != nil {
 		_ = f.Close() // nothing was written
-		return nil, header{}, err
+		return nil, h, err
 	}
 	return f, h, nil
 }

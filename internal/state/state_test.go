@@ -169,7 +169,7 @@ func TestKeyRotation(t *testing.T) {
 
 func TestStartWithWrongKeyKeepsTheFile(t *testing.T) {
 	dir := t.TempDir()
-	right := state.Options{Dir: dir, Keys: []secret.String{"right"}}
+	right := state.Options{Dir: dir, Keys: []secret.String{"right"}, CanStartAfresh: true}
 	leaveFile(t, right)
 
 	afresh := open(t, state.Options{Dir: dir, Keys: []secret.String{"typo"}, CanStartAfresh: true})
@@ -177,6 +177,47 @@ func TestStartWithWrongKeyKeepsTheFile(t *testing.T) {
 	_ = afresh.Close()
 
 	expectUsers(t, open(t, right), map[string]string{"ann": "revoked"})
+}
+
+// The spare lacks all changes since it was left, so it must not stand in for the file that the key does not open.
+func TestWrongKeyDoesNotSelectAnOlderSpare(t *testing.T) {
+	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	old := state.Options{Dir: t.TempDir(), Keys: []secret.String{"old"}, Now: func() time.Time { return now }}
+	file := open(t, old)
+	_ = open(t, old).Close()
+	now = now.Add(time.Second)
+	if err := errors.Join(file.UseKeys([]secret.String{"new", "old"}), file.Close()); err != nil {
+		t.Fatal(err)
+	}
+
+	_, err := state.Open(old)
+
+	expectError(t, err, file.Path(), "sealed with a cluster.secret_key that this node does not have")
+	if got := open(t, state.Options{Dir: old.Dir, Keys: []secret.String{"new"}}).Path(); got != file.Path() {
+		t.Errorf("the new key opens %s, want %s", got, file.Path())
+	}
+}
+
+func TestOnlyNodeDoesNotStartBesideAnother(t *testing.T) {
+	options := state.Options{Dir: t.TempDir(), IsOnlyNode: true}
+	running := open(t, options)
+
+	_, err := state.Open(options)
+
+	expectError(t, err, "already running, and has locked "+running.Path())
+}
+
+func TestFailedStartLeavesTheLatestFileAsItWas(t *testing.T) {
+	options := state.Options{Dir: t.TempDir()}
+	running := open(t, options)
+	write(t, running, "ann", "revoked")
+
+	// One start fails beside the running node, and one after it has ended.
+	if err := errors.Join(open(t, options).Abandon(), running.Close(), open(t, options).Abandon()); err != nil {
+		t.Fatal(err)
+	}
+
+	expectUsers(t, open(t, options), map[string]string{"ann": "revoked"})
 }
 
 func TestNodesOnOneVolumeHaveTheirOwnFiles(t *testing.T) {
@@ -474,5 +515,16 @@ func BenchmarkWrite(b *testing.B) {
 				write(b, file, fmt.Sprint(i%size), "changed")
 			}
 		})
+	}
+}
+
+// A release that derives another name would start without the state of the one before.
+func TestNameOfTheSubdirectoryStaysTheSame(t *testing.T) {
+	gateway := state.Gateway{Config: "/etc/gateway/config.yaml", Label: "gateway", Address: "0.0.0.0:8080"}
+
+	file := open(t, state.Options{Dir: t.TempDir(), Gateway: gateway})
+
+	if got, want := filepath.Base(file.Dir()), "config-cb04c893a5c1"; got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"os"
+	"runtime"
 	"runtime/debug"
 
 	"go.etcd.io/bbolt"
@@ -19,7 +20,11 @@ var errUnreadablePage = errors.New("a page is unreadable")
 func guard(access func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
-		if cause := recover(); cause != nil {
+		switch cause := recover().(type) {
+		case nil:
+		case runtime.Error:
+			err = errUnreadablePage // its text is about memory, and reads like a bug
+		default:
 			err = fmt.Errorf("%w: %v", errUnreadablePage, cause)
 		}
 	}()
