@@ -24,8 +24,7 @@ type Principal struct {
 	// Headers are the forwarded claims, sorted by claim.
 	Headers []Header
 
-	claimValues     []string  // values of Options.Claims
-	textlessClaims  []int     // the indexes in Options.Claims for [Principal.HasTextlessClaim]
+	claimValues     []string  // values of Options.Claims, or textlessClaim
 	allClaims       string    // JSON; empty without Options.KeepsAllClaims
 	requirementsMet []bool    // results for Options.Requirements
 	tokenID         string    // claim jti, or ""
@@ -47,7 +46,7 @@ func (p Principal) Meets(requirement int) bool {
 // Claim returns the value of the claim Options.Claims[i], formatted as for a forwarded header, or "" if there is none.
 // It does not allocate.
 func (p Principal) Claim(i int) string {
-	if i < 0 || i >= len(p.claimValues) {
+	if i < 0 || i >= len(p.claimValues) || p.claimValues[i] == textlessClaim {
 		return ""
 	}
 	return p.claimValues[i]
@@ -55,7 +54,12 @@ func (p Principal) Claim(i int) string {
 
 // HasTextlessClaim reports whether the claim Options.Claims[i] has a value that [Principal.Claim] cannot return, such
 // as an object. Null and the empty string are no values.
-func (p Principal) HasTextlessClaim(i int) bool { return slices.Contains(p.textlessClaims, i) }
+func (p Principal) HasTextlessClaim(i int) bool {
+	return i >= 0 && i < len(p.claimValues) && p.claimValues[i] == textlessClaim
+}
+
+// textlessClaim stands for such a value. No claim has this text, because it is not valid in a header.
+const textlessClaim = "\x00"
 
 // Claims returns a copy of all claims, or nil without [Options.KeepsAllClaims]. Numbers are [json.Number].
 func (p Principal) Claims() (claims map[string]any) {
@@ -102,14 +106,13 @@ func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerNa
 		encoded, _ := json.Marshal(claims) // cannot fail: the claims came from JSON, or are strings
 		p.allClaims = string(encoded)
 	}
-	for i, name := range v.claimNames {
+	for _, name := range v.claimNames {
 		claim := findClaim(claims, name)
 		text := forwardedText(claim)
-		p.claimValues = append(p.claimValues, text)
-
 		if text == "" && claim != nil && claim != "" {
-			p.textlessClaims = append(p.textlessClaims, i)
+			text = textlessClaim
 		}
+		p.claimValues = append(p.claimValues, text)
 	}
 	for _, r := range v.requirements {
 		p.requirementsMet = append(p.requirementsMet, r.isMetBy(claims, issuerName))
