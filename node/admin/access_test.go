@@ -59,8 +59,8 @@ func TestChangesThroughSingleSignOnNeedTheOwnOriginAndAreAudited(t *testing.T) {
 	expect(403, ssoProxy, "POST", ann, "Origin: https://evil.example")
 
 	// Ann makes a change through the proxy. Otto undoes it directly, and pretends to be Ann at another address.
-	expect(202, ssoProxy, "POST", ann, ownOrigin, "X-Forwarded-For: 10.0.0.1, 203.0.113.7")
-	expect(202, someClient, "DELETE", bearer("operator"), ann, "X-Forwarded-For: 10.0.0.1")
+	expect(200, ssoProxy, "POST", ann, ownOrigin, "X-Forwarded-For: 10.0.0.1, 203.0.113.7")
+	expect(200, someClient, "DELETE", bearer("operator"), ann, "X-Forwarded-For: 10.0.0.1")
 
 	// The newest change comes first. Only the last address in the proxy's X-Forwarded-For is believed.
 	var got []string

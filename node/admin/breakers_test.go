@@ -53,10 +53,10 @@ func TestOverrideOfABreakerIsPassedOnToTheNode(t *testing.T) {
 	t.Parallel()
 	port, passedOn := startWithBreakers(t)
 
-	// Without Redis, a change is accepted but not durable. The state auto ends an override, so it needs no for_s.
-	port.postOverride(`{"backend": "a:80", "state": "open", "for_s": 60}`, 202, `"durable": false`, `"state": "open"`,
+	// The state auto ends an override, so it needs no for_s.
+	port.postOverride(`{"backend": "a:80", "state": "open", "for_s": 60}`, 200, `"durable": true`, `"state": "open"`,
 		`"for_s": 60`)
-	port.postOverride(`{"backend": "a:80", "state": "auto"}`, 202, `"durable": false`, `"state": "auto"`)
+	port.postOverride(`{"backend": "a:80", "state": "auto"}`, 200, `"durable": true`, `"state": "auto"`)
 
 	// The fake node rejects the backends "unknown" and "full". Each of its errors gets a status of its own.
 	port.postOverride(`{"backend": "unknown", "state": "open", "for_s": 1}`, 404, "no backend")
