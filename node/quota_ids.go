@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -26,14 +27,16 @@ const (
 
 	// quotaIDsInterval is how often a node with quotas compares its table with the one in Redis.
 	quotaIDsInterval = 5 * time.Second
+	// quotaIDsSaveTimeout is how long a reload waits for each write to the disk.
+	quotaIDsSaveTimeout = 10 * time.Second
 )
 
 // quotaIDs keeps the table that says under which ID each quota counts; see package quotaid. The table is in the node's
 // state file. Nodes that count in one Redis must agree, so they also share it through Redis and gossip. It implements
 // cluster.State, and is safe for concurrent use.
 type quotaIDs struct {
-	file  *state.File
-	redis *redisclient.Client // nil if Redis is not configured
+	write func(...state.Record) error // to the state file
+	redis *redisclient.Client         // nil if Redis is not configured
 	now   func() time.Time
 	log   zerolog.Logger
 
@@ -45,9 +48,10 @@ type quotaIDs struct {
 	// isInformed means that the table has come from somewhere, or that there is none. Until then, the IDs in use are
 	// only a guess, which must not be stored: a new node cannot know of any edit while Redis is down.
 	isInformed bool
+	guessed    []quotaid.Quota // the quotas in use until then
 
-	saving sync.Mutex // orders the writes to the file, and guards saved
-	saved  []byte     // what the file has
+	saving chan struct{} // has a value during a write to the file, and guards saved; capacity 1
+	saved  []byte        // what the file has
 }
 
 // newQuotaIDs loads the table from the node's state file.
@@ -70,7 +74,8 @@ func newQuotaIDs(n *Node) (*quotaIDs, error) {
 	}
 
 	return &quotaIDs{
-		file:       n.state,
+		write:      n.state.Write,
+		saving:     make(chan struct{}, 1),
 		redis:      n.redis,
 		now:        n.options.Now,
 		log:        n.log,
@@ -81,23 +86,51 @@ func newQuotaIDs(n *Node) (*quotaIDs, error) {
 	}, nil
 }
 
-// assignment is the result of [quotaIDs.assign].
+// assignment is the result of [quotaIDs.assign] or [quotaIDs.resolve].
 type assignment struct {
 	quotas   []quotaid.Quota
 	isGuess  bool            // see [quotaIDs.isInformed]
 	previous []quotaid.Quota // the quotas that this node or the cluster has used so far
+	warnings []string        // about the choices of [quotaid.Table.Resolve]
 }
 
-// assign returns the quotas of a configuration with their IDs. It changes nothing.
+// assign returns the quotas of a configuration with their IDs, or an error if they are ambiguous. It changes nothing.
 func (q *quotaIDs) assign(described []quotaid.Quota) (assignment, error) {
-	q.mu.Lock()
-	table := q.table
-	running := q.running
-	isGuess := !q.isInformed
-	q.mu.Unlock()
-
+	table, running, isGuess := q.current()
 	quotas, err := table.Assign(running, described, q.now())
 	return assignment{quotas: quotas, isGuess: isGuess, previous: table.Previous(running)}, err
+}
+
+// resolve is [quotaIDs.assign] for a configuration that the node cannot refuse.
+func (q *quotaIDs) resolve(described []quotaid.Quota) assignment {
+	table, running, isGuess := q.current()
+	quotas, warnings := table.Resolve(running, described, q.now())
+	return assignment{quotas: quotas, isGuess: isGuess, previous: table.Previous(running), warnings: warnings}
+}
+
+// resolveFirst asks Redis, and then resolves the quotas with which the node starts.
+func (q *quotaIDs) resolveFirst(described []quotaid.Quota) assignment {
+	if len(described) == 0 {
+		return q.resolve(nil)
+	}
+
+	q.sync(context.Background(), true)
+	if _, _, isGuess := q.current(); isGuess {
+		// Try once more now: as soon as there are counts under a guessed ID, it looks like the right one.
+		q.sync(context.Background(), true)
+	}
+	return q.resolve(described)
+}
+
+// current returns what the next assignment is based on.
+func (q *quotaIDs) current() (_ quotaid.Table, running []quotaid.Quota, isGuess bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	if !q.isInformed {
+		return q.table, q.guessed, true
+	}
+	return q.table, q.running, false
 }
 
 // record makes an assignment the latest one in the table. Call [quotaIDs.sync] afterwards.
@@ -105,10 +138,12 @@ func (q *quotaIDs) record(a assignment) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	if !a.isGuess {
-		q.table = q.table.With(a.quotas, q.now())
-		q.running = a.quotas
+	if a.isGuess {
+		q.guessed = a.quotas
+		return
 	}
+	q.table = q.table.With(a.quotas, q.now())
+	q.running = a.quotas
 }
 
 // sync merges the table with the one in Redis, unless usesRedis is false, and stores the result there and on the disk.
@@ -120,7 +155,7 @@ func (q *quotaIDs) sync(ctx context.Context, usesRedis bool) {
 		}
 	}
 
-	if err := q.save(); err != nil {
+	if err := q.save(ctx); err != nil {
 		q.log.Debug().Err(err).Msg("cannot store the IDs of quotas") // the status reports a disk that fails
 	}
 }
@@ -171,6 +206,7 @@ func (q *quotaIDs) inferFromCounts(ctx context.Context) error {
 	if len(q.running) == 0 {
 		q.running = inferred
 	}
+	q.isInformed = true
 	return nil
 }
 
@@ -183,15 +219,38 @@ func (q *quotaIDs) merge(other quotaid.Table) (merged quotaid.Table, hasChanged 
 	hasChanged = !bytes.Equal(merged.Encode(), q.table.Encode())
 
 	q.table = merged
-	q.isInformed = true
+	if len(merged.Quotas) > 0 { // without a table, only the counts tell which IDs are in use
+		q.isInformed = true
+	}
 	return merged, hasChanged
 }
 
-// save writes the table to the state file if it has changed.
-func (q *quotaIDs) save() error {
-	q.saving.Lock()
-	defer q.saving.Unlock()
+// save writes the table to the state file if it has changed. It waits until ctx is done, and for at most
+// [quotaIDsSaveTimeout].
+func (q *quotaIDs) save(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, quotaIDsSaveTimeout)
+	defer cancel()
 
+	// A write to a disk cannot be canceled, and can block for good. So it has its own goroutine, and only one runs.
+	result := make(chan error, 1)
+	select {
+	case q.saving <- struct{}{}:
+		go func() {
+			defer func() { <-q.saving }()
+			result <- q.writeUnsaved()
+		}()
+	case <-ctx.Done():
+	}
+
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+		return errors.New("the disk does not respond")
+	}
+}
+
+func (q *quotaIDs) writeUnsaved() error {
 	q.mu.Lock()
 	isEmpty := len(q.table.Quotas) == 0
 	table := q.table.Encode()
@@ -203,7 +262,7 @@ func (q *quotaIDs) save() error {
 		return nil
 	}
 
-	err := q.file.Write(
+	err := q.write(
 		state.Record{Table: quotaIDsName, Key: quotaTableKey, Value: table},
 		state.Record{Table: quotaIDsName, Key: runningQuotasKey, Value: running},
 	)

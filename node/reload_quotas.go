@@ -11,6 +11,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
+// compileFirst is [reloader.compile] for the configuration with which the node starts. It refuses no edit of a quota,
+// because `gateway check` cannot foresee that, and the node has no other configuration to keep.
+func (r *reloader) compileFirst(cfg *config.Config) (*routes.Snapshot, assignment, error) {
+	assigned := r.quotaIDs.resolveFirst(routes.DescribeQuotas(cfg))
+	snapshot, err := r.node.pipeline.Compile(cfg, assigned.quotas...)
+	return snapshot, assigned, err
+}
+
 // compile compiles a configuration with the IDs under which its quotas count. It changes nothing that is in use.
 func (r *reloader) compile(cfg *config.Config) (*routes.Snapshot, assignment, error) {
 	described := routes.DescribeQuotas(cfg)
@@ -37,16 +45,17 @@ func (r *reloader) recordQuotas(assigned assignment) {
 	r.quotas = assigned
 	r.quotaIDs.record(assigned)
 
-	if len(assigned.quotas) > 0 || len(assigned.previous) > 0 {
+	hasQuotas := len(assigned.quotas) > 0 || len(assigned.previous) > 0
+	if hasQuotas && !assigned.isGuess {
 		r.quotaIDs.sync(context.Background(), r.mayReachRedis())
 	}
 }
 
 // logQuotaEdits logs what a configuration does to the counts of the quotas that it replaces.
-func (r *reloader) logQuotaEdits(replaced, quotas []quotaid.Quota) {
+func (r *reloader) logQuotaEdits(replaced []quotaid.Quota, assigned assignment) {
 	log := r.node.log.With().Int("loads", r.loads).Logger()
 
-	for _, warning := range quotaid.Diff(replaced, quotas) {
+	for _, warning := range slices.Concat(assigned.warnings, quotaid.Diff(replaced, assigned.quotas)) {
 		log.Warn().Str("warning", warning).Msg("config change affects customers")
 	}
 
@@ -54,7 +63,7 @@ func (r *reloader) logQuotaEdits(replaced, quotas []quotaid.Quota) {
 	for _, q := range replaced {
 		defaultIDs[q.ID] = q.DefaultID
 	}
-	for _, q := range quotas {
+	for _, q := range assigned.quotas {
 		if former, isKept := defaultIDs[q.ID]; isKept && former != q.DefaultID {
 			log.Info().Str("key", q.Setting).Msg("edited quota keeps its counts")
 		}
@@ -95,9 +104,9 @@ func (r *reloader) reassignQuotas() error {
 	defer r.mu.Unlock()
 
 	cfg := r.node.pipeline.Snapshot().Config
-	assigned, err := r.quotaIDs.assign(routes.DescribeQuotas(cfg))
-	if err != nil || assigned.isGuess {
-		return err
+	assigned := r.quotaIDs.resolve(routes.DescribeQuotas(cfg))
+	if assigned.isGuess {
+		return nil
 	}
 
 	countsAlike := func(a, b quotaid.Quota) bool { return a.ID == b.ID && slices.Equal(a.KeyBy, b.KeyBy) }
@@ -117,8 +126,8 @@ func (r *reloader) reassignQuotas() error {
 		}
 	}
 
-	if r.quotas.isGuess {
-		r.logQuotaEdits(assigned.previous, assigned.quotas)
+	if r.quotas.isGuess || (hasChanged && len(assigned.warnings) > 0) {
+		r.logQuotaEdits(assigned.previous, assigned)
 	}
 	if r.quotas.isGuess || hasChanged {
 		r.quotas = assigned

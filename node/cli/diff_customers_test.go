@@ -58,8 +58,8 @@ routes:
 		{
 			name: "two routes that could keep one count",
 			from: `{path: "/unnamed/${SECRET}", rate_limit: {quota: 40, per: day}}`,
-			to: "{path: /x, rate_limit: {quota: 40, per: day}}\n" +
-				"  - {path: /y, rate_limit: {quota: 40, per: day}}",
+			to: "{path: /x/hunter2, rate_limit: {quota: 40, per: day}}\n" +
+				"  - {path: /y/hunter2, rate_limit: {quota: 40, per: day}}",
 			want: `a node refuses the new file: routes\[2\].rate_limit.* and routes\[1\].rate_limit could both`,
 		},
 		{

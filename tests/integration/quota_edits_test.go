@@ -8,12 +8,13 @@ import (
 	"net/url"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/alicebob/miniredis/v2"
+	redisserver "github.com/alicebob/miniredis/v2/server"
 	"github.com/redis/go-redis/v9"
 
-	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
@@ -94,8 +95,16 @@ func quotaEdits() []quotaEdit {
 		{
 			name:   "the path changes",
 			before: unnamedRoute,
-			after:  "routes: [{path: /b, " + unnamedQuota + "}]",
-			path:   "/b",
+			after:  "routes: [{path: /v2/a, " + unnamedQuota + "}]",
+			path:   "/v2/a",
+		},
+		{
+			name:        "an unnamed quota with the same number replaces it on another route",
+			before:      named,
+			after:       "routes: [{path: /b, " + unnamedQuota + "}]",
+			path:        "/b",
+			isFresh:     true,
+			wantWarning: "the count of the quota calls ends",
 		},
 		{
 			name:   "two routes move and swap places",
@@ -122,12 +131,18 @@ func quotaEdits() []quotaEdit {
 				"{path: /b, rate_limit: {name: calls, rps: 9}}]",
 			wantWarning: "overrides must be added",
 		},
-		{name: "it moves to a plan", before: unnamedRoute, after: inPlan},
+		{name: "it moves to a plan", before: unnamedRoute, after: inPlan, isFresh: true, wantWarning: "starts at 0"},
 		{
-			name:        "it moves to global_rate_limit, which generates a name",
+			name:   "it moves to a plan with its name",
+			before: named,
+			after:  strings.Replace(inPlan, "{quota", "{name: calls, quota", 1),
+		},
+		{
+			name:        "it moves to global_rate_limit",
 			before:      inPlan,
 			after:       "global_" + unnamedQuota + "\nplans: {default: []}\nroutes: [{path: /a}]",
-			wantWarning: "overrides must be added",
+			isFresh:     true,
+			wantWarning: "starts at 0",
 		},
 		{
 			name:   "it moves to defaults",
@@ -244,7 +259,7 @@ func expectExport(t *testing.T, n *harness.Node, name string, want map[string]in
 
 func TestNewRouteDoesNotTakeTheCountOfOneThatHasMoved(t *testing.T) {
 	t.Parallel()
-	const moved = "{path: /b, " + unnamedQuota + "}"
+	const moved = "{path: /v2/a, " + unnamedQuota + "}"
 	const both = "routes: [{path: /a, methods: [GET], " + unnamedQuota + "}, " + moved + "]"
 	addr := miniredis.RunT(t).Addr()
 	n := startWithSections(t, addr, unnamedRoute)
@@ -256,29 +271,110 @@ func TestNewRouteDoesNotTakeTheCountOfOneThatHasMoved(t *testing.T) {
 	other := startWithSections(t, addr, both)
 	expectLeft(t, n, "/a", "4")
 	expectLeft(t, other, "/a", "3")
-	expectLeft(t, other, "/b", "3")
+	expectLeft(t, other, "/v2/a", "3")
 }
 
-func TestAmbiguousEditOfAQuotaIsRefused(t *testing.T) {
+func TestUnrelatedGatewaysOnOneRedisCountApart(t *testing.T) {
 	t.Parallel()
-	const split = "routes: [{path: /a, methods: [GET], " + unnamedQuota + "}, " +
-		"{path: /a, methods: [POST], " + unnamedQuota + "}]"
-	n := startWithSections(t, noRedis, editedRoute)
+	addr := miniredis.RunT(t).Addr()
+	reports := startWithSections(t, addr, "routes: [{path: /reports, "+unnamedQuota+"}]")
+	expectLeft(t, reports, "/reports", "4")
+
+	search := startWithSections(t, addr, "routes: [{path: /search, "+unnamedQuota+"}]")
+	expectLeft(t, search, "/search", "4")
+	expectLeft(t, reports, "/reports", "3")
+}
+
+const (
+	jointRoute  = "routes: [{path: [/a, /b], " + unnamedQuota + "}]"
+	splitRoutes = "routes: [{path: /a, " + unnamedQuota + "}, {path: /b, " + unnamedQuota + "}]"
+)
+
+func TestAmbiguousEditOfAQuotaIsRefusedInAReload(t *testing.T) {
+	t.Parallel()
+	n := startWithSections(t, noRedis, jointRoute)
 	expectLeft(t, n, "/a", "4")
 
-	n.Replace(editedFile(noRedis, split))
-	reloadErr := n.Gateway.Reload()
-	n.Stop()
-	environment := harness.WithStateBeside(n.File, func(string) (string, bool) { return "", false })
-	_, startErr := node.New(node.Options{Path: n.File, Log: n.Log, Lookup: environment})
-	for _, err := range []error{reloadErr, startErr} {
-		if err == nil || !strings.Contains(err.Error(), "give both the same name") {
-			t.Errorf("got the error %v, want one that says how to keep the count", err)
+	n.Replace(editedFile(noRedis, splitRoutes))
+	if err := n.Gateway.Reload(); err == nil || !strings.Contains(err.Error(), "give both the same name") {
+		t.Errorf("got the error %v, want one that says how to keep the count", err)
+	}
+
+	reloadWithSections(t, n, noRedis, strings.ReplaceAll(splitRoutes, "{key_by", "{name: calls, key_by"))
+	expectLeft(t, n, "/b", "3")
+}
+
+func TestAmbiguousEditOfAQuotaDoesNotStopAStart(t *testing.T) {
+	t.Parallel()
+	expectChoice := func(t *testing.T, n *harness.Node) {
+		t.Helper()
+		nodetest.WaitForLog(t, n, "could both continue the count")
+		expectLeft(t, n, "/a", "3")
+		expectLeft(t, n, "/b", "4")
+		if err := n.Gateway.Reload(); err != nil {
+			t.Errorf("the node refuses the file that it runs: %v", err)
 		}
 	}
 
-	n.Replace(editedFile(noRedis, strings.ReplaceAll(split, "{key_by", "{name: calls, key_by")))
-	expectLeft(t, harness.StartFile(t, n.File), "/a", "3")
+	t.Run("restart", func(t *testing.T) {
+		t.Parallel()
+		n := startWithSections(t, noRedis, jointRoute)
+		expectLeft(t, n, "/a", "4")
+		n.Stop()
+
+		n.Replace(editedFile(noRedis, splitRoutes))
+		expectChoice(t, harness.StartFile(t, n.File))
+	})
+
+	t.Run("the table arrives later", func(t *testing.T) {
+		t.Parallel()
+		server := miniredis.RunT(t)
+		addr := server.Addr()
+		n := startWithSections(t, addr, jointRoute)
+		expectLeft(t, n, "/a", "4")
+		n.Stop()
+
+		server.Close()
+		n = startNodeFromYAML(t, editedFile(addr, splitRoutes))
+		if err := server.Restart(); err != nil {
+			t.Fatal(err)
+		}
+		expectChoice(t, n)
+	})
+}
+
+// After an upgrade, Redis has counts but no table.
+func TestFailedScanForCountsIsRepeated(t *testing.T) {
+	t.Parallel()
+	for name, failures := range map[string]int32{"during the start": 1, "after the start": 2} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			server := miniredis.RunT(t)
+			n := startWithSections(t, server.Addr(), unnamedRoute)
+			expectLeft(t, n, "/a", "4")
+			n.Stop()
+			server.Del(storedQuotaIDs)
+
+			var scans atomic.Int32
+			server.Server().SetPreHook(func(peer *redisserver.Peer, command string, args ...string) bool {
+				isScanForCounts := command == "SCAN" && strings.Contains(strings.Join(args, " "), ":count")
+				fails := isScanForCounts && scans.Add(1) <= failures
+				if fails {
+					peer.WriteError("ERR the scan has failed")
+				}
+				return fails
+			})
+
+			n = startWithSections(t, server.Addr(), editedRoute)
+			if failures > 1 {
+				nodetest.WaitForLog(t, n, "edited quota keeps its counts")
+			}
+			expectLeft(t, n, "/a", "3")
+			if got := scans.Load(); got <= failures {
+				t.Errorf("got %d scans, want more than %d", got, failures)
+			}
+		})
+	}
 }
 
 // A new node cannot know of an edit while Redis is down. It must not impose its ignorance on the others afterwards.
@@ -313,7 +409,7 @@ func TestNodeThatStartsWithoutRedisLearnsTheIDsFromPeers(t *testing.T) {
 
 	config.Join = config.Bind
 	config.Bind = testutil.Loopback(testutil.Ports(t, 1)[0])
-	config.Sections = strings.Replace(config.Sections, "/a", "/b", 1)
+	config.Sections = strings.Replace(config.Sections, "/a", "/v2/a", 1)
 	n := startNode(t, config)
 
 	testutil.Eventually(t, "the node counts under the first ID", func() bool {
@@ -323,7 +419,7 @@ func TestNodeThatStartsWithoutRedisLearnsTheIDsFromPeers(t *testing.T) {
 
 func TestNodesRestoreTheIDsOfQuotasInRedis(t *testing.T) {
 	t.Parallel()
-	const moved = "routes: [{path: /b, " + unnamedQuota + "}]"
+	const moved = "routes: [{path: /v2/a, " + unnamedQuota + "}]"
 	server := miniredis.RunT(t)
 	n := startWithSections(t, server.Addr(), unnamedRoute)
 	expectLeft(t, n, "/a", "4")
@@ -337,7 +433,7 @@ func TestNodesRestoreTheIDsOfQuotasInRedis(t *testing.T) {
 		return json.Valid([]byte(stored))
 	})
 
-	expectLeft(t, startWithSections(t, server.Addr(), moved), "/b", "3")
+	expectLeft(t, startWithSections(t, server.Addr(), moved), "/v2/a", "3")
 }
 
 // Earlier releases have stored counts, but no table of IDs.

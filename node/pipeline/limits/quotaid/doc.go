@@ -9,8 +9,10 @@
 //  1. A default ID that the table knows gets its recorded ID. So the first node that loads a file decides for all
 //     others, and a rollback finds its counts again.
 //  2. An unknown default ID inherits the ID of the most similar quota that the same edit removes, as Git detects a
-//     renamed file. Both must count the same thing: equal per, key_by and cost_from.
-//  3. If two candidates are equally similar, the edit is refused, because a guess could bill the wrong customers.
+//     renamed file. Both must count the same thing: equal per, key_by and cost_from. They must also share an
+//     owner, a path or a resource.
+//  3. If two candidates are equally similar, a reload is refused, because a guess could bill the wrong customers. A
+//     start must not fail, so it continues as many counts as possible, and warns.
 //  4. Any other quota is new. It gets its default ID, with a number if another quota has inherited that ID.
 //
 // [Diff] names what these rules cannot keep.

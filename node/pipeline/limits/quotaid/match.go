@@ -1,16 +1,13 @@
 package quotaid
 
 import (
+	"cmp"
+	"maps"
 	"slices"
-
-	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 // pair is a quota that an edit removes, and one that it adds and that may be the same.
-type pair struct {
-	removed, added *Quota
-	similarity     similarity
-}
+type pair struct{ removed, added *Quota }
 
 // similarity has the overlap of each trait in percent (the Jaccard index). An earlier trait outweighs all later ones.
 type similarity [9]uint8
@@ -47,61 +44,83 @@ func mayBeSame(removed, added *Quota) bool {
 
 	before := &removed.Traits
 	after := &added.Traits
-	hasSameNumber := before.Numbers.overlaps(after.Numbers)
-	hasSameUpstream := before.Upstreams.overlaps(after.Upstreams)
-	hasSameResource := before.Resources.overlaps(after.Resources)
-
 	switch {
 	case before.Owners.overlaps(after.Owners), before.Paths.overlaps(after.Paths):
 		return true
 	case removed.Name != "" && added.Name != "":
 		return false // another name in another place
-	case len(before.Paths) == 0, len(after.Paths) == 0:
-		return hasSameNumber // it has moved into or out of a plan, or global_rate_limit
-	case hasSameNumber:
-		return hasSameUpstream || hasSameResource
+	case before.Resources.overlaps(after.Resources):
+		return before.Numbers.overlaps(after.Numbers) || before.Upstreams.overlaps(after.Upstreams)
 	}
-	return hasSameUpstream && hasSameResource
+
+	// Unrelated quotas often have the same number and upstream, also those of another gateway on the same Redis.
+	return false
 }
 
-// inherit gives added quotas the IDs of removed ones, the most similar pairs first. The error is a [check.FieldError].
-func inherit(removed, added []*Quota) error {
-	var pairs []pair
+// inherit gives added quotas the IDs of removed ones, the most similar pairs first. It returns the ties that it has
+// broken.
+func inherit(removed, added []*Quota) (ties []tie) {
+	// The order of removed depends on what a node has run before, but all nodes must break a tie alike.
+	slices.SortFunc(removed, func(a, b *Quota) int { return cmp.Compare(a.ID, b.ID) })
+
+	bySimilarity := map[similarity][]pair{}
 	for _, after := range added {
 		for _, before := range removed {
 			if mayBeSame(before, after) {
-				similarity := similarityOf(&before.Traits, &after.Traits)
-				pairs = append(pairs, pair{removed: before, added: after, similarity: similarity})
+				s := similarityOf(&before.Traits, &after.Traits)
+				bySimilarity[s] = append(bySimilarity[s], pair{removed: before, added: after})
 			}
 		}
 	}
-	slices.SortStableFunc(pairs, func(a, b pair) int { return slices.Compare(b.similarity[:], a.similarity[:]) })
 
-	chosen := map[*Quota]*pair{} // by both of its quotas
-	for i := range pairs {
-		p := &pairs[i]
-		otherHeir := chosen[p.removed]
-		otherSource := chosen[p.added]
-		isSettled := func(other *pair) bool { return other != nil && other.similarity != p.similarity }
+	isMatched := map[*Quota]bool{}
+	hasBetterMatch := func(p pair) bool { return isMatched[p.removed] || isMatched[p.added] }
+	descending := func(a, b similarity) int { return slices.Compare(b[:], a[:]) }
 
-		switch {
-		case isSettled(otherHeir), isSettled(otherSource):
-			// One of the two has a better match.
-		case p.removed.isInferred && (otherHeir != nil || otherSource != nil):
-			// These counts can be left over from any earlier edit, so they must not keep a node from starting.
-		case otherHeir != nil:
-			return check.Errorf(p.added.Setting, "and %s could both continue the count of %s. "+
-				"To share that count, give both the same name. To leave it to one of them, load a file with only "+
-				"that one first", otherHeir.added.Setting, p.removed.describeOld())
-		case otherSource != nil:
-			return check.Errorf(p.added.Setting, "could continue the count of %s or of %s, but can keep only one. "+
-				"To keep one, first load a file that edits only that quota. To start at 0, first load a file that "+
-				"has the new quota beside both", otherSource.removed.describeOld(), p.removed.describeOld())
-		default:
-			chosen[p.removed] = p
-			chosen[p.added] = p
+	for _, s := range slices.SortedFunc(maps.Keys(bySimilarity), descending) {
+		candidates := slices.DeleteFunc(bySimilarity[s], hasBetterMatch)
+		chosen := choose(candidates)
+		ties = append(ties, findTies(candidates, chosen)...)
+
+		for _, p := range chosen {
+			isMatched[p.removed] = true
+			isMatched[p.added] = true
 			p.added.continueCount(p.removed)
 		}
 	}
-	return nil
+	return ties
+}
+
+// choose returns as many candidates as possible that have no quota in common, so that no count ends that could go on.
+// It prefers earlier ones. This is Kuhn's algorithm for a maximum bipartite matching.
+func choose(candidates []pair) []pair {
+	sources := map[*Quota][]*Quota{} // by added quota
+	for _, p := range candidates {
+		sources[p.added] = append(sources[p.added], p.removed)
+	}
+
+	heirs := map[*Quota]*Quota{} // by removed quota
+	var place func(added *Quota, isVisited map[*Quota]bool) bool
+	place = func(added *Quota, isVisited map[*Quota]bool) bool {
+		if isVisited[added] {
+			return false
+		}
+		isVisited[added] = true
+
+		i := slices.IndexFunc(sources[added], func(source *Quota) bool { return heirs[source] == nil })
+		if i < 0 {
+			i = slices.IndexFunc(sources[added], func(source *Quota) bool { return place(heirs[source], isVisited) })
+		}
+		if i >= 0 {
+			heirs[sources[added][i]] = added
+		}
+		return i >= 0
+	}
+
+	for i, p := range candidates {
+		if i == 0 || p.added != candidates[i-1].added { // the candidates of one added quota are adjacent
+			place(p.added, map[*Quota]bool{})
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(candidates), func(p pair) bool { return heirs[p.removed] != p.added })
 }

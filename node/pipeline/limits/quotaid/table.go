@@ -42,8 +42,29 @@ func (t Table) Encode() []byte {
 }
 
 // Assign returns the quotas of a configuration with their IDs. running are the quotas that this node has used so far,
-// which differ from the table's latest ones while the nodes have different files. The error is a check.FieldError.
+// which differ from the table's latest ones while the nodes have different files. It refuses an edit that leaves
+// unclear which count goes on, with a check.FieldError.
 func (t Table) Assign(running, next []Quota, now time.Time) ([]Quota, error) {
+	quotas, ties := t.assign(running, next, now)
+	for _, tie := range ties {
+		if !tie.isInferred() {
+			return nil, tie.refusal()
+		}
+	}
+	return quotas, nil
+}
+
+// Resolve is [Table.Assign] for a node that has no other configuration to keep. Instead of refusing an edit, it makes
+// the choice that all nodes make, and describes it in a warning.
+func (t Table) Resolve(running, next []Quota, now time.Time) (_ []Quota, warnings []string) {
+	quotas, ties := t.assign(running, next, now)
+	for _, tie := range ties {
+		warnings = append(warnings, tie.warning())
+	}
+	return quotas, warnings
+}
+
+func (t Table) assign(running, next []Quota, now time.Time) ([]Quota, []tie) {
 	next = slices.Clone(next)
 	previous := t.Previous(running)
 	added := t.assignKnown(previous, next)
@@ -60,9 +81,7 @@ func (t Table) Assign(running, next []Quota, now time.Time) ([]Quota, error) {
 			removed = append(removed, &previous[i])
 		}
 	}
-	if err := inherit(removed, added); err != nil {
-		return nil, err
-	}
+	ties := inherit(removed, added)
 
 	for i := range next {
 		q := &next[i]
@@ -73,7 +92,7 @@ func (t Table) Assign(running, next []Quota, now time.Time) ([]Quota, error) {
 			q.ID = t.unusedID(q, next)
 		}
 	}
-	return next, nil
+	return next, ties
 }
 
 // Previous returns the quotas that the next configuration replaces: the table's latest ones, and those of running that

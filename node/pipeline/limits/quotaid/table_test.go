@@ -2,6 +2,7 @@ package quotaid
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -33,13 +34,18 @@ func load(t *testing.T, table Table, now time.Time, quotas ...Quota) (_ Table, f
 	return table.With(assigned, now), firstID
 }
 
-func TestQuotaOnAnotherPathNeedsTwoSimilarities(t *testing.T) {
+func TestQuotaOnAnotherPathNeedsTheSameResource(t *testing.T) {
+	inPlan := Quota{DefaultID: "free|user/quota-month", Per: "month", KeyBy: []string{"user"}}
+	inPlan.Traits.Owners.Add("plan:free")
+	inPlan.Traits.Numbers.Add("5")
+
 	tests := []struct {
 		name     string
 		after    Quota
 		inherits bool
 	}{
-		{"number and upstream", onRoute("/find", "5", "app"), true},
+		{"number and upstream", onRoute("/find", "5", "app"), false},
+		{"the number of a plan", inPlan, false},
 		{"number and last segment", onRoute("/v2/search/*", "5", "other"), true},
 		{"upstream and last segment", onRoute("/v2/search/:id", "9", "app"), true},
 		{"only the number", onRoute("/export", "5", "other"), false},
@@ -58,9 +64,9 @@ func TestQuotaOnAnotherPathNeedsTwoSimilarities(t *testing.T) {
 }
 
 func TestMergingTwoCountsIsRefused(t *testing.T) {
-	a := onRoute("/a", "5", "app")
-	b := onRoute("/b", "5", "app")
-	merged := onRoute("/c", "5", "app")
+	a := onRoute("/a/orders", "5", "app")
+	b := onRoute("/b/orders", "5", "app")
+	merged := onRoute("/c/orders", "5", "app")
 	table, _ := load(t, Table{}, noon, a, b)
 
 	_, err := table.Assign(nil, []Quota{merged}, noon)
@@ -76,8 +82,8 @@ func TestMergingTwoCountsIsRefused(t *testing.T) {
 
 // A new node that finds an empty Redis assigns default IDs. The nodes that know of an edit must win.
 func TestEarlierAssignmentWinsAMerge(t *testing.T) {
-	moved := onRoute("/b", "5", "app")
-	informed, want := load(t, Table{}, noon, onRoute("/a", "5", "app"))
+	moved := onRoute("/b/orders", "5", "app")
+	informed, want := load(t, Table{}, noon, onRoute("/a/orders", "5", "app"))
 	informed, _ = load(t, informed, noon, moved)
 
 	later := noon.Add(time.Hour)
@@ -94,24 +100,83 @@ func TestEarlierAssignmentWinsAMerge(t *testing.T) {
 
 // Another node can start with an outdated file, which lacks a quota that this node is about to edit.
 func TestRunningQuotaCanBeEditedAfterAnotherNodeHasRemovedIt(t *testing.T) {
-	table, want := load(t, Table{}, noon, onRoute("/a", "5", "app"))
+	table, want := load(t, Table{}, noon, onRoute("/a/orders", "5", "app"))
 	running := table.Quotas
 	table, _ = load(t, table, noon)
 
-	assigned, err := table.Assign(running, []Quota{onRoute("/b", "5", "app")}, noon)
+	assigned, err := table.Assign(running, []Quota{onRoute("/b/orders", "5", "app")}, noon)
 	if err != nil || assigned[0].ID != want {
 		t.Errorf("got %+v and %v, want the ID %s", assigned, err, want)
 	}
 }
 
 func TestRemovedQuotasExpire(t *testing.T) {
-	table, _ := load(t, Table{}, noon, onRoute("/a", "5", "app"))
-	table, _ = load(t, table, noon, onRoute("/b", "5", "app"))
+	table, _ := load(t, Table{}, noon, onRoute("/a/orders", "5", "app"))
+	table, _ = load(t, table, noon, onRoute("/b/orders", "5", "app"))
 
 	table = table.Merge(table, noon.Add(retention+time.Hour))
 
-	if len(table.Quotas) != 1 || table.Quotas[0].Setting != "/b" {
+	if len(table.Quotas) != 1 || table.Quotas[0].Setting != "/b/orders" {
 		t.Errorf("got %+v, want only the quota of /b", table.Quotas)
+	}
+}
+
+// onPaths describes an unnamed monthly quota of a route with several paths.
+func onPaths(paths ...string) Quota {
+	q := onRoute(strings.Join(paths, " "), "5", "app")
+	q.Traits = Traits{}
+	q.Traits.AddPaths(paths...)
+	return q
+}
+
+func TestResolveBreaksTiesAndWarns(t *testing.T) {
+	tests := []struct {
+		name          string
+		before, after []Quota
+		wantOwners    []string // whose default IDs the quotas of after get
+		wantWarning   string
+	}{
+		{
+			name:        "split",
+			before:      []Quota{onPaths("/a", "/b")},
+			after:       []Quota{onPaths("/b"), onPaths("/a")},
+			wantOwners:  []string{"/a /b", "/a"},
+			wantWarning: "/b and /a could both continue the count of the quota in the old /a /b: the former does",
+		},
+		{
+			name:        "merge",
+			before:      []Quota{onPaths("/a"), onPaths("/b")},
+			after:       []Quota{onPaths("/a", "/b")},
+			wantOwners:  []string{"/a"},
+			wantWarning: "the old /a or of the quota in the old /b: it continues the former",
+		},
+		{
+			name:        "the first choice would end a count",
+			before:      []Quota{onPaths("/a", "/b"), onPaths("/c", "/d")},
+			after:       []Quota{onPaths("/b", "/c"), onPaths("/a", "/e")},
+			wantOwners:  []string{"/c /d", "/a /b"},
+			wantWarning: "could both continue",
+		},
+	}
+	for _, test := range tests {
+		running, _ := Table{}.Resolve(nil, test.before, noon)
+
+		for range 2 { // in both orders
+			quotas, warnings := Table{}.Resolve(running, test.after, noon)
+
+			for i, owner := range test.wantOwners {
+				if want := owner + "|user/quota-month"; quotas[i].ID != want {
+					t.Errorf("%s: quota %d has the ID %s, want %s", test.name, i, quotas[i].ID, want)
+				}
+			}
+			if len(warnings) != 1 || !strings.Contains(warnings[0], test.wantWarning) {
+				t.Errorf("%s: got the warnings %q, want %q", test.name, warnings, test.wantWarning)
+			}
+			slices.Reverse(running)
+		}
+		if _, err := (Table{}).Assign(running, test.after, noon); err == nil {
+			t.Errorf("%s: Assign accepts the edit, want an error", test.name)
+		}
 	}
 }
 
@@ -140,7 +205,7 @@ func TestStoredTableOpens(t *testing.T) {
 		t.Fatalf("got %s and %v, want the stored text", table.Encode(), err)
 	}
 
-	if _, id := load(t, table, noon, onRoute("/c", "5", "app")); id != "/a|user/quota-month" {
+	if _, id := load(t, table, noon, onRoute("/b", "5", "app")); id != "/a|user/quota-month" {
 		t.Errorf("an edited quota has the ID %s, want the stored one", id)
 	}
 }
