@@ -22,21 +22,17 @@ const maxFaults = 4 // at the same time
 
 // Under a random schedule of faults, repairs and changes, the cluster keeps the rules in doc.go: it loses no
 // acknowledged change while a copy survives, and admits no more than the limits allow. The checkers judge each event as
-// it is recorded, and settle checks the final state.
+// it is recorded, and settle checks the final state. With an odd seed, each crash of Redis loses its recent writes.
 func TestRandomFaults(t *testing.T) {
 	t.Parallel()
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			c := startCluster(t)
+			c := startCluster(t, []persistence{appendOnly, stockSettings}[seed%2])
 			random := rand.New(rand.NewPCG(seed, 0))
 			// The first faults already have something to lose, and the first deletions something to delete.
 			c.insist(c.nodes[0], c.addKey, c.addKey, c.addKey, c.revoke, c.blockUser, c.blockAddress, c.override)
 
-			// A change that is listed twice is drawn twice as often.
-			changes := []func(*machine) bool{
-				c.addKey, c.addKey, c.deleteKey, c.deleteKey, c.revoke, c.revoke, c.purge,
-				c.blockUser, c.blockAddress, c.override, c.deleteException, c.deleteException,
-			}
+			changes := append(c.accessChanges(), c.purge)
 			var repairs []func()
 			for range *steps {
 				// Of ten steps, about three are faults, two are repairs, one is a race, and the rest are changes.
@@ -84,7 +80,7 @@ func (c *cluster) injectFault(random *rand.Rand) (repair func()) {
 	a := c.nodes[order[0]]
 	b := c.nodes[order[1]]
 	other := c.nodes[order[2]]
-	switch random.IntN(14) {
+	switch random.IntN(15) {
 	case 0:
 		c.stop(syscall.SIGKILL, a)
 	case 1:
@@ -113,13 +109,14 @@ func (c *cluster) injectFault(random *rand.Rand) (repair func()) {
 		return func() { c.setPaused(c.redis, false) }
 	case 11:
 		return c.lagReplica()
-	case 12: // a power failure, after which the gateways are back first
-		c.stop(syscall.SIGKILL, a, b, other, c.redis)
-		c.start(c.nodes...)
-		return func() { c.start(c.redis) }
+	case 12:
+		return c.failPower(random)
 	case 13: // a supervisor restarts a crashed process at once
 		c.stop(syscall.SIGKILL, a)
 		c.start(a)
+	case 14: // what a later crash of Redis goes back to
+		c.snapshot()
+		return func() {}
 	}
 	return func() { c.start(a) }
 }
@@ -127,7 +124,7 @@ func (c *cluster) injectFault(random *rand.Rand) (repair func()) {
 // A node that is cut off must not acknowledge a change that its restart then loses. This sequence once restored access
 // that an administrator had revoked. Each settle checks that all nodes keep what was acknowledged.
 func TestChangesOnAnIsolatedNodeThatRestarts(t *testing.T) {
-	c := startCluster(t)
+	c := startCluster(t, appendOnly)
 	g1 := c.nodes[0]
 	g2 := c.nodes[1]
 	g3 := c.nodes[2]
@@ -154,14 +151,14 @@ func TestChangesOnAnIsolatedNodeThatRestarts(t *testing.T) {
 	c.settle()
 }
 
-// Nodes that start without Redis know no keys, revocations or blocks. They may answer 503, but must never show the old
-// state (rule 4). This sequence once restored access that an administrator had revoked.
+// Nodes that start without Redis and with empty disks know no keys, revocations or blocks. They may answer 503, but
+// must never show the old state (rule 4). This sequence once restored access that an administrator had revoked.
 func TestGatewaysStartBeforeRedis(t *testing.T) {
-	c := startCluster(t)
+	c := startCluster(t, appendOnly)
 	c.insist(c.nodes[0], c.addKey, c.revoke, c.blockUser, c.blockAddress, c.override)
 	c.settle()
 
-	c.stop(syscall.SIGTERM, c.nodes...)
+	c.loseDisk(c.nodes...)
 	c.stop(syscall.SIGTERM, c.redis)
 
 	// The checker judges every answer that the nodes give while Redis is still down.

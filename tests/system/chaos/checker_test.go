@@ -47,7 +47,24 @@ const (
 type promise struct {
 	event
 	replicas map[string]knowledge // by node, and "redis"
-	unlagged bool                 // whether the replica that Redis will fail over to has the change
+	disk     diskState            // of the node that has acknowledged the change
+
+	unlagged   bool // whether the replica that Redis will fail over to has the change
+	inSnapshot bool // whether the last snapshot of Redis has the change
+}
+
+// diskState is what the history proves about the disk of the node that has acknowledged a change.
+type diskState int
+
+const (
+	diskHasCopy  diskState = iota
+	diskReplaced           // the new disk is known to be incomplete, or it has the change again
+	diskBehind             // the new disk may lack the change and still look complete
+)
+
+// hasKnownCopy reports whether the promise still holds.
+func (p *promise) hasKnownCopy() bool {
+	return slices.Contains(slices.Collect(maps.Values(p.replicas)), hasCopy)
 }
 
 // isKeptBy reports whether an answer shows the change.
@@ -70,6 +87,8 @@ type checker struct {
 	violations []string
 	promises   []*promise // the newest first, so that a violation names the last change
 	released   int        // promises that have lost their last known copy
+
+	isRedisDown bool
 
 	running  map[string]map[string]event // the last observation of each running node, by subject
 	accepted map[string]map[string]bool  // the subjects for which each running node has answered 200
@@ -94,7 +113,7 @@ func (c *checker) apply(e event) {
 	case "starts":
 		c.start(e.actor)
 	case "loses-link", "heals", "pauses", "resumes": // no copy is lost
-	case "stops", "loses-disk", "lags", "fails-over":
+	case "stops", "loses-disk", "snapshots", "loses-writes", "lags", "fails-over":
 		c.fault(e)
 	case "settled":
 		c.violations = append(c.violations, c.differences()...)
@@ -142,6 +161,7 @@ func (c *checker) observe(seen event) {
 		case !p.isKeptBy(seen) && known == hasCopy:
 			c.violate("%q, but the node had already applied %q", seen, p.event)
 			return
+		case p.action == "unset" && seen.status == 403: // a node enforces the blocks on its disk before it has loaded
 		case !p.isKeptBy(seen) && known == mustLoad:
 			c.violate("%q, but the node has started after %q", seen, p.event)
 			return
@@ -162,23 +182,47 @@ func (c *checker) observe(seen event) {
 	}
 }
 
-// start decides to which promises rule 4 binds a new process. Its sources are Redis and the running nodes.
+// start decides to which promises rule 4 binds a new process.
 func (c *checker) start(node string) {
 	if node == "redis" {
+		c.startRedis()
 		return
 	}
 	for _, p := range c.promises {
-		hasSource := p.replicas["redis"] == hasCopy
-		isAnyBehind := false
-		for other := range c.running {
-			isAnyBehind = isAnyBehind || p.replicas[other] == mayLack
-		}
-		if hasSource && !isAnyBehind && p.replicas[node] == mayLack {
+		switch {
+		case p.replicas[node] == hasCopy: // on its disk
+		case c.isInAllSources(p):
 			p.replicas[node] = mustLoad
+		case node == p.actor:
+			p.disk = diskBehind
 		}
 	}
 	c.running[node], c.accepted[node] = map[string]event{}, map[string]bool{}
 	c.excepted[node] = map[string]bool{}
+}
+
+// isInAllSources reports whether a starting node gets a change wherever it loads its state: from a running node, from
+// Redis, or from the disks of all nodes together.
+func (c *checker) isInAllSources(p *promise) bool {
+	for node := range c.running {
+		if p.replicas[node] == mayLack {
+			return false
+		}
+	}
+	if p.replicas["redis"] == hasCopy {
+		return p.disk != diskBehind
+	}
+	return c.isRedisDown && p.disk == diskHasCopy
+}
+
+// startRedis makes Redis a source again, also for the changes that it has lost.
+func (c *checker) startRedis() {
+	c.isRedisDown = false
+	for _, p := range c.promises {
+		if p.replicas["redis"] != hasCopy {
+			p.excuseStartingNodes()
+		}
+	}
 }
 
 // excuseStartingNodes is for a source that may have gone or fallen behind before these nodes have loaded the change.
@@ -188,25 +232,63 @@ func (p *promise) excuseStartingNodes() {
 
 // fault applies rule 2.
 func (c *checker) fault(e event) {
-	if e.action == "stops" {
+	for _, p := range c.promises {
+		if e.actor == "redis" {
+			p.applyRedisFault(e)
+		} else {
+			p.applyNodeFault(e)
+		}
+	}
+
+	before := len(c.promises)
+	c.promises = slices.DeleteFunc(c.promises, func(p *promise) bool { return !p.hasKnownCopy() })
+	c.released += before - len(c.promises)
+
+	switch {
+	case e.action == "fails-over":
+		c.startRedis()
+	case e.action == "stops" && e.actor == "redis":
+		c.isRedisDown = true
+	case e.action == "stops":
 		delete(c.running, e.actor)
 	}
-	c.promises = slices.DeleteFunc(c.promises, func(p *promise) bool {
-		switch {
-		case e.action == "lags":
-			p.unlagged = p.replicas["redis"] == hasCopy
-		case e.actor == "redis" && (e.action == "loses-disk" || (e.action == "fails-over" && !p.unlagged)):
-			delete(p.replicas, "redis")
-			p.excuseStartingNodes() // an empty Redis counts as loaded
-		case e.actor != "redis" && e.action == "stops":
-			delete(p.replicas, e.actor)
+}
+
+func (p *promise) applyRedisFault(e event) {
+	isInRedis := p.replicas["redis"] == hasCopy
+	switch e.action {
+	case "snapshots":
+		p.inSnapshot = isInRedis
+	case "lags":
+		p.unlagged = isInRedis
+	case "loses-writes":
+		p.keepInRedis(p.inSnapshot)
+	case "fails-over":
+		p.keepInRedis(p.unlagged)
+	case "loses-disk":
+		p.keepInRedis(false)
+	}
+}
+
+// keepInRedis replaces the data of Redis with what is on a disk, which has the change or not.
+func (p *promise) keepInRedis(isOnDisk bool) {
+	p.inSnapshot = isOnDisk
+	if !isOnDisk {
+		delete(p.replicas, "redis")
+		p.excuseStartingNodes() // an empty Redis counts as loaded
+	}
+}
+
+// applyNodeFault keeps only the copy that was synced before the acknowledgment. The other nodes save theirs up to a
+// second later, and the checker has no clock.
+func (p *promise) applyNodeFault(e event) {
+	if e.actor == p.actor && p.disk == diskHasCopy {
+		if e.action == "stops" {
+			return
 		}
-		if slices.Contains(slices.Collect(maps.Values(p.replicas)), hasCopy) {
-			return false
-		}
-		c.released++
-		return true
-	})
+		p.disk = diskReplaced
+	}
+	delete(p.replicas, e.actor)
 }
 
 // differences returns how the last observations break rule 5.

@@ -38,6 +38,14 @@ type machine struct {
 	paused  bool
 }
 
+// persistence is what Redis has after a crash.
+type persistence int
+
+const (
+	appendOnly    persistence = iota // all writes
+	stockSettings                    // only its last snapshot
+)
+
 // cluster runs the processes and records the history. Its faults do nothing if they do not apply, so that they can
 // overlap in any order. Only the goroutine of the test may use it.
 type cluster struct {
@@ -48,24 +56,25 @@ type cluster struct {
 	limits  *limitChecker
 	network *harness.Topology
 
-	nodes   []*machine
-	redis   *machine
-	replica *machine // nil unless a failover is under way
+	nodes       []*machine
+	redis       *machine
+	replica     *machine // nil unless a failover is under way
+	persistence persistence
 	workload
 }
 
 // startCluster returns three nodes that are ready, and makes the test parallel. From then on, the checkers judge every
 // event by the rules of the package comment, so a test needs no assertions of its own.
 //
-// The nodes keep keys, revocations, blocks and overrides in a Redis whose data survives a crash. Each caller has a
-// quota of 30, a burst of 30, or 6 permits, and no token is refilled during a test; see [sections].
-func startCluster(t *testing.T) *cluster {
+// The nodes keep keys, revocations, blocks and overrides on their disks and in Redis. Each caller has a quota of 30, a
+// burst of 30, or 6 permits, and no token is refilled during a test; see [sections].
+func startCluster(t *testing.T, redis persistence) *cluster {
 	if *binary == "" {
 		t.Skip("make test-chaos runs this test")
 	}
 	t.Parallel()
 
-	c := &cluster{t: t, checker: newChecker(), limits: newLimitChecker()}
+	c := &cluster{t: t, checker: newChecker(), limits: newLimitChecker(), persistence: redis}
 	var err error
 	c.dir, err = os.MkdirTemp("", "chaos-")
 	c.must(err)
@@ -149,7 +158,7 @@ func (c *cluster) newGateway(name string, config harness.Config) *machine {
 		defer log.Close()
 		cmd := exec.Command(*binary, "-config", "config.yaml")
 		cmd.Dir = m.disk
-		cmd.Env = []string{}
+		cmd.Env = []string{"STATE_DIRECTORY=" + filepath.Join(m.disk, "state")}
 		cmd.Stdout = log
 		cmd.Stderr = log
 		return harness.Spawn(c.t, cmd)
@@ -157,14 +166,22 @@ func (c *cluster) newGateway(name string, config harness.Config) *machine {
 	return m
 }
 
-// newRedis returns a server that writes each change to its disk before it replies. The page cache survives SIGKILL.
+// newRedis returns a server with the persistence of the cluster.
 func (c *cluster) newRedis() *machine {
 	port := testutil.Ports(c.t, 1)[0]
 	m := &machine{name: "redis", disk: filepath.Join(c.dir, fmt.Sprint("redis-", port)), addr: testutil.Loopback(port)}
+
+	args := []string{"--dir", m.disk, "--logfile", m.disk + ".log", "--repl-diskless-sync-delay", "0"}
+	switch c.persistence {
+	case appendOnly:
+		args = append(args, "--appendonly", "yes", "--appendfsync", "no") // the page cache survives SIGKILL
+	case stockSettings:
+		args = append(args, "--save", "3600 1 300 100 60 10000") // the default, which the harness turns off
+	}
+
 	m.spawn = func() *harness.Process {
 		c.must(os.MkdirAll(m.disk, 0o700))
-		m.server = harness.StartRedisServer(c.t, port, "--dir", m.disk, "--logfile", m.disk+".log",
-			"--appendonly", "yes", "--appendfsync", "no", "--repl-diskless-sync-delay", "0")
+		m.server = harness.StartRedisServer(c.t, port, args...)
 		return m.server.Process
 	}
 	return m
@@ -185,6 +202,11 @@ func (c *cluster) terminate(m *machine, signal syscall.Signal) {
 		c.t.Errorf("%s exited unexpectedly", m.name)
 	}
 	m.process.Signal(signal)
+	c.awaitExit(m, signal)
+}
+
+// awaitExit waits for the end of a process that has got a signal.
+func (c *cluster) awaitExit(m *machine, signal syscall.Signal) {
 	if !harness.Poll(patience, time.Millisecond, m.process.HasExited) {
 		c.t.Fatalf("%s still runs %v after the signal %q", m.name, patience, signal)
 	}
@@ -208,9 +230,26 @@ func (c *cluster) stop(signal syscall.Signal, machines ...*machine) {
 			c.setPaused(m, false)
 			c.closeStreams(m)
 			c.terminate(m, signal)
-			c.record(event{actor: m.name, action: "stops", subject: signal.String()})
+			c.recordStop(m, signal)
 		}
 	}
+}
+
+// recordStop records the end of a process, and what its disk lacks.
+func (c *cluster) recordStop(m *machine, signal syscall.Signal) {
+	c.record(event{actor: m.name, action: "stops", subject: signal.String()})
+	if m == c.redis && c.persistence == stockSettings && signal == syscall.SIGKILL {
+		c.record(event{actor: m.name, action: "loses-writes"})
+	}
+}
+
+// snapshot makes Redis save its data, as the stock settings do after a minute at the earliest.
+func (c *cluster) snapshot() {
+	if c.redis.process == nil || c.redis.paused {
+		return
+	}
+	c.await("Redis has saved a snapshot", func() bool { return c.redis.server.Client.Save(c.t.Context()).Err() == nil })
+	c.record(event{actor: "redis", action: "snapshots"})
 }
 
 // loseDisk kills the processes and deletes their data. It does not start them again.

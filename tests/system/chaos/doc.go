@@ -8,14 +8,19 @@
 //  1. A change that was answered with 200 or 201 is a promise. Any other answer promises nothing, but a
 //     deletion must not get a 404 while Redis has the key, block or override.
 //  2. A promise holds while one known copy survives. Redis and the node that answered have one, and so has each node
-//     that is seen to apply the change. A copy ends with its process, or when Redis loses its data.
-//  3. A node that has a copy never shows the old state again.
-//  4. A node that starts never shows the old state, unless it could have loaded it from a replica that is behind. It
-//     may answer 503 instead.
+//     that is seen to apply the change. The node that answered keeps its copy until it loses its disk, and the others
+//     until they stop. Redis keeps its copy until it loses its disk, or goes back to an earlier snapshot or replica.
+//  3. A node that has a copy never shows the old state again, not even right after a restart.
+//  4. A node that starts never shows the old state, unless it could have loaded it from a replica that is behind: a
+//     running node, Redis, or the disks of all nodes together. It may answer 503 instead, or 403 for a deleted block
+//     that is still on its disk.
 //  5. After the last fault, all nodes are ready, keep all promises, and agree on everything but pages.
 //
 // Blocks and overrides are observed with a token, even for an address. Rule 4 does not hold on public routes, which a
 // node serves before it has loaded anything.
+//
+// A power failure kills all nodes and Redis at once, at a random moment in a series of changes. They come back in
+// random order with their disks. A Redis with stock settings then has only its last snapshot.
 //
 // Some steps are races: two nodes on different sides of a partition patch different fields of one key, or both rotate
 // it. The same rules apply to each field and each secret. A rotation without overlap promises the end of all secrets
@@ -39,8 +44,8 @@
 //
 // Trade-offs: the checker knows fewer copies than exist. For example, it cannot see that the nodes have refilled an
 // empty Redis. So it can miss a loss, but it need not guess how fast a busy machine replicates. The client is
-// sequential, so faults begin between changes and not during one. A seed fixes the schedule, but not the timing of the
-// processes.
+// sequential, so only a power failure begins during a change. The page cache survives SIGKILL, so the tests find a late
+// write, but not a missing fsync. A seed fixes the schedule, but not the timing of the processes.
 //
 // `make test-chaos` runs the tests. They need Linux and redis-server, but not root.
 package chaos

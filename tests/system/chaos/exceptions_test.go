@@ -72,7 +72,7 @@ func (c *cluster) deleteException(m *machine) bool {
 // Blocks, overrides and their deletions hold as long as one copy survives. A short random schedule may not set and
 // delete each kind. Each settle checks that all nodes show every acknowledged change.
 func TestBlocksAndOverridesOutliveAllButOneCopy(t *testing.T) {
-	c := startCluster(t)
+	c := startCluster(t, appendOnly)
 	g1 := c.nodes[0]
 	g2 := c.nodes[1]
 	g3 := c.nodes[2]
@@ -92,13 +92,13 @@ func TestBlocksAndOverridesOutliveAllButOneCopy(t *testing.T) {
 	// Only Redis keeps these changes, while two nodes have the old state.
 	heal := c.cut(g3, g1, g2)
 	replaceAll()
-	c.stop(syscall.SIGKILL, g3)
+	c.loseDisk(g3)
 	heal()
 	c.start(g3)
 	c.settle()
 
-	// All nodes crash at once, so they must load everything from Redis.
-	c.stop(syscall.SIGKILL, c.nodes...)
+	// All nodes lose their disks, so they must load everything from Redis.
+	c.loseDisk(c.nodes...)
 	c.start(c.nodes...)
 	c.settle()
 

@@ -20,9 +20,10 @@ func TestChecker(t *testing.T) {
 	// faults are over, and that the nodes have had time to converge.
 	//
 	// An acknowledged change must hold while a known copy survives. Redis and the node that answered have one, and so
-	// has each node that is seen to apply it. A node loses its copy when it stops, and Redis when it loses its disk.
-	// "redis lags" freezes the replica to which "redis fails-over" later. "set" and "unset" add and delete a block
-	// (user-N) or an override.
+	// has each node that is seen to apply it. Redis and the node that answered lose their copies with their disks, and
+	// the other nodes when they stop. "redis lags" freezes the replica to which "redis fails-over" later, and "redis
+	// loses-writes" goes back to the last "redis snapshots". "set" and "unset" add and delete a block (user-N) or an
+	// override.
 	//
 	// A change is acknowledged with 200 or 201. With 202 it is not durable, and 0 means no response. A request gets 401
 	// for a revoked or unknown credential, and 403 for a block or a missing scope. The version of a page is 0 before
@@ -85,6 +86,7 @@ func TestChecker(t *testing.T) {
 				g1 add key-1 201
 				g1 delete key-1 200
 				g1 stops
+				g1 loses-disk
 				g2 sees key-1 200
 				test settled`,
 			want: lost,
@@ -106,6 +108,7 @@ func TestChecker(t *testing.T) {
 				g1 delete key-1 200
 				redis loses-disk
 				g1 stops
+				g1 loses-disk
 				g2 sees key-1 200
 				test settled`,
 		},
@@ -118,6 +121,7 @@ func TestChecker(t *testing.T) {
 				g2 sees key-1 401
 				redis loses-disk
 				g1 stops
+				g1 loses-disk
 				g2 sees key-1 200`,
 			want: cameBack,
 		},
@@ -228,6 +232,7 @@ func TestChecker(t *testing.T) {
 				redis lags
 				redis fails-over
 				g1 stops
+				g1 loses-disk
 				g2 sees token-1 200
 				test settled`,
 			want: lost,
@@ -239,6 +244,7 @@ func TestChecker(t *testing.T) {
 				g1 revoke token-1 200
 				redis fails-over
 				g1 stops
+				g1 loses-disk
 				g2 sees token-1 200
 				test settled`,
 		},
@@ -247,6 +253,7 @@ func TestChecker(t *testing.T) {
 			history: `
 				g1 revoke token-1 200
 				g1 stops
+				g1 loses-disk
 				g2 stops
 				redis stops
 				g1 starts
@@ -257,6 +264,7 @@ func TestChecker(t *testing.T) {
 			history: `
 				g1 revoke token-1 200
 				g1 stops
+				g1 loses-disk
 				g2 stops
 				redis stops
 				g1 starts
@@ -268,6 +276,7 @@ func TestChecker(t *testing.T) {
 			history: `
 				g1 add key-1 201
 				g1 stops
+				g1 loses-disk
 				g2 stops
 				redis stops
 				g1 starts
@@ -280,6 +289,7 @@ func TestChecker(t *testing.T) {
 			history: `
 				g1 revoke token-1 200
 				g1 stops
+				g1 loses-disk
 				g1 starts
 				g1 sees token-1 200`,
 		},
@@ -291,6 +301,152 @@ func TestChecker(t *testing.T) {
 				g2 starts
 				redis loses-disk
 				g2 sees token-1 200`,
+		},
+		{
+			name: "the node that answered must keep a change through a power failure",
+			history: `
+				g1 revoke token-1 200
+				g1 stops
+				g2 stops
+				redis stops
+				redis loses-writes
+				redis starts
+				g1 starts
+				g1 sees token-1 200`,
+			want: cameBack,
+		},
+		{
+			name: "a change must spread from the only disk that has it",
+			history: `
+				g1 revoke token-1 200
+				g1 stops
+				g2 stops
+				redis stops
+				redis loses-writes
+				redis starts
+				g2 starts
+				g1 starts
+				g2 sees token-1 200
+				test settled`,
+			want: lost,
+		},
+		{
+			name: "a node may be killed before it has saved what it was seen to apply",
+			history: `
+				g1 revoke token-1 200
+				g2 sees token-1 401
+				g1 stops
+				g2 stops
+				redis stops
+				redis loses-writes
+				redis starts
+				g2 starts
+				g2 sees token-1 200`,
+		},
+		{
+			name: "a node may be killed before its new disk has its own change again",
+			history: `
+				g1 revoke token-1 200
+				g1 stops
+				g1 loses-disk
+				g1 starts
+				g1 sees token-1 401
+				g1 stops
+				g2 stops
+				redis stops
+				redis loses-writes
+				redis starts
+				g1 starts
+				g1 sees token-1 200
+				test settled`,
+		},
+		{
+			name: "a node that starts without Redis must wait for the disk that has a change",
+			history: `
+				g1 revoke token-1 200
+				g1 stops
+				g2 stops
+				redis stops
+				redis loses-writes
+				g2 starts
+				g2 sees token-1 200`,
+			want: notLoaded,
+		},
+		{
+			name: "a node that waits for a disk may find an old snapshot in Redis first",
+			history: `
+				g1 revoke token-1 200
+				g1 stops
+				g2 stops
+				redis stops
+				redis loses-writes
+				g2 starts
+				redis starts
+				g2 sees token-1 200`,
+		},
+		{
+			name: "the disks may lack a change after a new one was filled by a node that is behind",
+			history: `
+				g1 revoke token-1 200
+				g1 stops
+				g1 loses-disk
+				g1 starts
+				g1 stops
+				g2 stops
+				redis stops
+				g1 starts
+				g2 starts
+				g2 sees token-1 200`,
+		},
+		{
+			name: "Redis must keep a write that its snapshot has",
+			history: `
+				g1 revoke token-1 200
+				redis snapshots
+				g1 stops
+				g2 stops
+				redis stops
+				redis loses-writes
+				g1 loses-disk
+				redis starts
+				g2 starts
+				g2 sees token-1 200`,
+			want: notLoaded,
+		},
+		{
+			name: "Redis may lose a write that its snapshot lacks",
+			history: `
+				redis snapshots
+				g1 revoke token-1 200
+				g1 stops
+				g2 stops
+				redis stops
+				redis loses-writes
+				g1 loses-disk
+				redis starts
+				g2 starts
+				g2 sees token-1 200
+				test settled`,
+		},
+		{
+			name: "a node that starts may enforce a deleted block from its disk",
+			history: `
+				g1 set user-1 200
+				g2 stops
+				g1 unset user-1 200
+				g2 starts
+				g2 sees user-1 403`,
+		},
+		{
+			name: "a deleted block from a disk must not stay",
+			history: `
+				g1 set user-1 200
+				g2 stops
+				g1 unset user-1 200
+				g2 starts
+				g2 sees user-1 403
+				test settled`,
+			want: lost,
 		},
 		{
 			name: "a purge must reach every node",
@@ -308,6 +464,7 @@ func TestChecker(t *testing.T) {
 				g1 purge page-1 200 1
 				g2 sees page-1 200 1
 				g1 stops
+				g1 loses-disk
 				redis loses-disk
 				g3 starts
 				g3 sees page-1 200 0
@@ -334,6 +491,7 @@ func TestChecker(t *testing.T) {
 			history: `
 				g1 set user-1 200
 				g1 stops
+				g1 loses-disk
 				g2 stops
 				redis stops
 				g1 starts

@@ -78,8 +78,8 @@ func (c *limitChecker) apply(e event) {
 		c.isStopped = e.action == "stops"
 	case e.action == "pauses" || e.action == "resumes":
 		c.isPaused = e.action == "pauses"
-	case e.action == "loses-disk" || e.action == "fails-over":
-		c.isStopped = e.action == "loses-disk"
+	case e.action == "loses-disk" || e.action == "loses-writes" || e.action == "fails-over":
+		c.isStopped = e.action != "fails-over"
 		for a := range maps.Values(c.accounts) {
 			a.inRedis = 0
 			a.hasLostData = true

@@ -54,6 +54,15 @@ func TestLimitChecker(t *testing.T) {
 			want: usedUp,
 		},
 		{
+			name: "a crash of Redis with stock settings may lose its counts",
+			history: `
+				30x g1 decides quota redis admitted
+				redis stops
+				redis loses-writes
+				redis starts
+				1x g2 decides quota redis admitted`,
+		},
+		{
 			name: "a node alone admits a third of what is left of a quota",
 			history: `
 				12x g1 decides quota redis admitted

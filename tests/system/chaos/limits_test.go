@@ -159,7 +159,7 @@ func (c *cluster) awaitRedis(nodes ...*machine) {
 // rules 6 to 10 in doc.go. A used-up quota was once available again in each outage, and a caller whose
 // share was used up had to wait for the next day.
 func TestLimitsThroughAnOutageAndALossOfData(t *testing.T) {
-	c := startCluster(t)
+	c := startCluster(t, appendOnly)
 	g1 := c.nodes[0]
 	g2 := c.nodes[1]
 	c.awaitRedis(c.nodes...)
@@ -175,8 +175,8 @@ func TestLimitsThroughAnOutageAndALossOfData(t *testing.T) {
 	c.request(g1, begun)
 	c.request(g1, rate)
 
-	// Without Redis, each node may admit only its share: 2 of the 6 permits, one request of a quota of 30, and of the
-	// rate its lease and a third of what else is left.
+	// Without Redis, each node may admit only its share: 2 of the 6 permits, a third of what it knows to be left of a
+	// quota, and of the rate its lease and a third of what else is left.
 	c.stop(syscall.SIGKILL, c.redis)
 	for _, who := range []*caller{parallel, usedUp, begun, rate} {
 		c.exhaust(who, c.nodes...)

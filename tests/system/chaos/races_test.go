@@ -204,7 +204,7 @@ func (c *cluster) sendRotation(m *machine, key *racedKey, overlap int) (status i
 // Two nodes on different sides of a partition change the same key. After it has healed, settle checks that both changes
 // hold if they were acknowledged. Each of these races once restored access that an administrator had taken away.
 func TestChangesToOneKeyInAPartition(t *testing.T) {
-	c := startCluster(t)
+	c := startCluster(t, appendOnly)
 	g1 := c.nodes[0]
 	g3 := c.nodes[2]
 	races := []race{
@@ -224,7 +224,7 @@ func TestChangesToOneKeyInAPartition(t *testing.T) {
 // One node deletes a key and adds its name again. What a node that is cut off then acknowledges must hold for the new
 // key. That node used to change the key that it knew, and to acknowledge that, while the new key kept working.
 func TestKeyIsDeletedAndAddedAgainInAPartition(t *testing.T) {
-	c := startCluster(t)
+	c := startCluster(t, appendOnly)
 	g1 := c.nodes[0]
 	g3 := c.nodes[2]
 

@@ -197,6 +197,15 @@ func (c *cluster) purge(m *machine) bool {
 	return ok
 }
 
+// accessChanges returns the changes to keys, tokens, blocks and overrides. One that is listed twice is drawn twice as
+// often.
+func (c *cluster) accessChanges() []func(*machine) bool {
+	return []func(*machine) bool{
+		c.addKey, c.addKey, c.deleteKey, c.deleteKey, c.revoke, c.revoke,
+		c.blockUser, c.blockAddress, c.override, c.deleteException, c.deleteException,
+	}
+}
+
 // insist makes the changes on a node, and repeats each one until it is acknowledged.
 func (c *cluster) insist(m *machine, changes ...func(*machine) bool) {
 	c.t.Helper()
