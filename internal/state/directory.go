@@ -73,24 +73,25 @@ func (o *Options) ownDirectory() string {
 
 // claimDirectory makes sure that the gateway has a subdirectory: its own, that of its predecessor, or a new one. The
 // caller must hold the lock.
-func (o *Options) claimDirectory() error {
+func (o *Options) claimDirectory() (isNew bool, err error) {
 	dir := o.ownDirectory()
 	if _, err := os.Stat(dir); err == nil {
 		_ = o.describe(dir) // a full disk must not make the node's file read-only for good
-		return nil
+		return false, nil
 	}
 
-	if predecessor := o.findPredecessor(); predecessor != "" {
+	predecessor := o.findPredecessor()
+	if predecessor != "" {
 		if err := os.Rename(predecessor, dir); err != nil {
-			return err
+			return false, err
 		}
 		o.Log.Info().Str("from", predecessor).Str("to", dir).
 			Msg("the gateway has a new address or configuration path, and keeps its state")
 	} else if err := os.Mkdir(dir, 0o700); err != nil {
-		return err
+		return false, err
 	}
 
-	return errors.Join(o.describe(dir), syncDirectory(o.Dir), syncDirectory(filepath.Dir(o.Dir)))
+	return predecessor == "", errors.Join(o.describe(dir), syncDirectory(o.Dir), syncDirectory(filepath.Dir(o.Dir)))
 }
 
 // describe writes the gatewayFile, unless it is up to date.

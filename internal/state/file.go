@@ -30,6 +30,8 @@ type File struct {
 	id      string
 	written time.Time // when the file was last written before it was opened; zero for a new file
 
+	hasCreatedDir bool // dir did not exist before, under any name
+
 	readOnly error                 // why no write can succeed
 	failure  atomic.Pointer[error] // the result of the last write
 

@@ -84,7 +84,7 @@ func (f *File) open() error {
 	f.readOnly = err
 	if err == nil {
 		defer unlock()
-		f.readOnly = f.options.claimDirectory()
+		f.hasCreatedDir, f.readOnly = f.options.claimDirectory()
 	}
 
 	dir := f.options.ownDirectory()
@@ -243,13 +243,24 @@ func (f *File) EachSpare(read func(spare *File) error) error {
 	return nil
 }
 
-// Abandon is [File.Close] for a node that has failed to start. It deletes a file that [Open] has created, which the next
-// start would otherwise take for the latest.
+// Abandon is [File.Close] for a node that has failed to start. It deletes what [Open] has created. The next start would
+// otherwise take that file for the latest, and not look for the subdirectory of a predecessor.
 func (f *File) Abandon() error {
-	var err error
-	if f.path != "" && f.written.IsZero() {
-		err = os.Remove(f.path)
+	if f.path == "" || !f.written.IsZero() {
+		return f.Close()
 	}
+
+	// Without the lock, a starting node could list the file, and then take its absence for damage.
+	unlock, err := lockDirectory(f.options.Dir)
+	if err != nil {
+		return errors.Join(err, f.Close())
+	}
+	err = os.Remove(f.path)
+	if others, listErr := listFiles(f.dir); listErr == nil && len(others) == 0 && f.hasCreatedDir {
+		err = errors.Join(err, os.RemoveAll(f.dir))
+	}
+	unlock()
+
 	return errors.Join(err, f.Close())
 }
 

@@ -220,6 +220,19 @@ func TestFailedStartLeavesTheLatestFileAsItWas(t *testing.T) {
 	expectUsers(t, open(t, options), map[string]string{"ann": "revoked"})
 }
 
+func TestStartOnANewPortCanFailBeforeTheOldNodeStops(t *testing.T) {
+	dir := t.TempDir()
+	old := open(t, state.Options{Dir: dir, Gateway: state.Gateway{Address: ":80"}})
+	write(t, old, "ann", "revoked")
+	moved := state.Options{Dir: dir, Gateway: state.Gateway{Address: ":81"}}
+
+	if err := errors.Join(open(t, moved).Abandon(), old.Close()); err != nil {
+		t.Fatal(err)
+	}
+
+	expectUsers(t, open(t, moved), map[string]string{"ann": "revoked"})
+}
+
 func TestNodesOnOneVolumeHaveTheirOwnFiles(t *testing.T) {
 	options := state.Options{Dir: t.TempDir()}
 
