@@ -76,7 +76,7 @@ func startOperator(t *testing.T, sections string) operator {
 	return operator{node, t}
 }
 
-// startOperatorWithoutRedis starts a node with these sections, whose changes are not durable.
+// startOperatorWithoutRedis starts a node with these sections.
 func startOperatorWithoutRedis(t *testing.T, sections string) operator {
 	t.Helper()
 	return operator{harness.Start(t, configWithoutRedis(sections)), t}

@@ -177,14 +177,14 @@ routes:
   - {path: "/*", upstream: "http://127.0.0.1:1"}
 `)
 	node := startNode(t, config)
-	expectAdmin(t, node, "POST /cache/purge", `{"all": true}`, 202) // not durable while the node is alone
+	expectAdmin(t, node, "POST /cache/purge", `{"all": true}`, 200)
 
 	config.Join = node.Cluster().Own().Address
 	config.Server = "drain_delay_ms: 0, max_cache_bytes: 0" // turns the cache off
 	withoutCache := startNode(t, config)
 	harness.WaitForMembers(t, []*harness.Node{node, withoutCache})
 
-	// 200 instead of 202 means that the other member has confirmed it.
+	// In a cluster, 200 means that the other member has confirmed it.
 	testutil.Eventually(t, "the purge is durable", func() bool {
 		return node.AdminRequest("POST", "/cache/purge", `{"all": true}`).Status == 200
 	})

@@ -59,6 +59,9 @@ type recording struct {
 	// The first recording lacks these.
 	Usage        *recordedUsage        `json:"usage"`
 	Certificates []recordedCertificate `json:"certificates"`
+
+	// Recordings before format 5 lack it.
+	State *recordedState `json:"state"`
 }
 
 // redisData is the content of a Redis, without the times at which its keys expire.
@@ -129,8 +132,14 @@ func (d redisData) restore(t *testing.T, client *redis.Client) {
 	}
 }
 
-// startFormatsNode starts a node with a route for each kind of shared state. Its clock shows recordedAt plus after.
+// startFormatsNode starts a node with [formatsConfig]. Its clock shows recordedAt plus after.
 func startFormatsNode(t *testing.T, redisAddr string, after time.Duration) *harness.Node {
+	t.Helper()
+	return startFormatsNodeWith(t, formatsConfig(t, redisAddr), after)
+}
+
+// formatsConfig has a route for each kind of shared state.
+func formatsConfig(t *testing.T, redisAddr string) harness.Config {
 	t.Helper()
 	config := nodeConfig(redisAddr, `
 routes:
@@ -141,7 +150,11 @@ routes:
   - {path: "/items/*", upstream: "${UPSTREAM}", cache: {ttl_s: 600}}
 `)
 	config.Upstream = harness.StartUpstream(t).URL
+	return config
+}
 
+func startFormatsNodeWith(t *testing.T, config harness.Config, after time.Duration) *harness.Node {
+	t.Helper()
 	clock := testutil.NewRunningClock()
 	clock.Set(recordedAt.Add(-time.Hour)) // a node ignores purges from before its start
 	node := startNodeWithClock(t, config, clock)
@@ -468,9 +481,10 @@ func TestRecordFormats(t *testing.T) {
 	recorded.Sync = append(recorded.Sync, peer.await(t, "a pull", kindPull, ""))
 	recorded.Sync = append(recorded.Sync, peer.await(t, "a confirmation", kindConfirm, ""))
 
-	// Record what the node leaves in Redis.
+	// Record what the node leaves in Redis and on its disk.
 	node.Stop()
 	recorded.redisData = dumpRedis(t, server)
+	recorded.State = &recordedState{Changes: archiveState(t, node), Usage: recordUsageOnDisk(t)}
 
 	recorded.Usage = recordUsage(t)
 	recorded.Certificates = []recordedCertificate{

@@ -174,7 +174,7 @@ func countAdmitted(t *testing.T, nodes []*harness.Node, path string, requests in
 
 // expectAdmin sends a request such as "POST /keys" to the admin port, checks the status and returns the body.
 //
-// The status of a change is 200 or 201 if the change is durable, because Redis or another member has it. It is 202 if
+// The status of a change is 200 or 201 if the change is durable, because Redis or the disks have it. It is 202 if
 // the change is in effect but not durable, and 503 if the node refuses to make it.
 func expectAdmin(t *testing.T, node *harness.Node, request, body string, want int) string {
 	t.Helper()

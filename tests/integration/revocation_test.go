@@ -246,8 +246,8 @@ func TestInvalidRevocationIsRejected(t *testing.T) {
 func TestRevocationCanBeDeletedOnlyOnce(t *testing.T) {
 	t.Parallel()
 	node := harness.StartCluster(t, 1, harness.Config{Token: adminToken})[0]
-	expectAdmin(t, node, "POST /auth/revocations", `{"user": "alice"}`, 202) // not durable, because there is no Redis
+	expectAdmin(t, node, "POST /auth/revocations", `{"user": "alice"}`, 200)
 
-	expectAdmin(t, node, "DELETE /auth/revocations", `{"user": "alice"}`, 202)
+	expectAdmin(t, node, "DELETE /auth/revocations", `{"user": "alice"}`, 200)
 	expectAdmin(t, node, "DELETE /auth/revocations", `{"user": "alice"}`, 404)
 }

@@ -435,10 +435,10 @@ func TestRevocationEndsTheStreamOfAnExpiredCredential(t *testing.T) {
 	testutil.Eventually(t, "both streams are open", func() bool { return held.Load() == 2 })
 	clock.Advance(30 * 24 * time.Hour)
 
-	expectAdmin(t, node, "POST /auth/revocations", `{"jti": "stolen"}`, http.StatusAccepted)
+	expectAdmin(t, node, "POST /auth/revocations", `{"jti": "stolen"}`, http.StatusOK)
 	nodetest.WaitForLog(t, node, `"user":"ann"`, "ended in progress", "revoked")
 
-	expectAdmin(t, node, "POST /auth/revocations", `{"user": "cert:carl"}`, http.StatusAccepted)
+	expectAdmin(t, node, "POST /auth/revocations", `{"user": "cert:carl"}`, http.StatusOK)
 	nodetest.WaitForLog(t, node, `"user":"cert:carl"`, "ended in progress", "revoked")
 }
 
@@ -465,7 +465,7 @@ func TestBlockEndsADownloadFromTheCache(t *testing.T) {
 	control := beginDownload("203.0.113.2")
 	victim := beginDownload("203.0.113.1")
 
-	expectAdmin(t, node, "POST /blocks", `{"address": "203.0.113.1", "for_s": 600}`, http.StatusAccepted)
+	expectAdmin(t, node, "POST /blocks", `{"address": "203.0.113.1", "for_s": 600}`, http.StatusOK)
 	testutil.Eventually(t, "one connection is left", func() bool { return nodetest.OpenConns(t, node) == 1 })
 
 	if n, err := io.Copy(io.Discard, victim.Body); !errors.Is(err, io.ErrUnexpectedEOF) {

@@ -559,12 +559,3 @@ func TestUsageErrorNamesTheMissingRight(t *testing.T) {
 
 	expectContains(t, "the error", response, "ACL permissions")
 }
-
-func TestUsageErrorWithoutRedisNamesTheSetting(t *testing.T) {
-	t.Parallel()
-	node := startNode(t, limitConfig(noRedis, countedCalls))
-
-	response := expectAdmin(t, node, "GET /limits/calls/usage", "", 503)
-
-	expectContains(t, "the error", response, "redis.url")
-}

@@ -185,7 +185,7 @@ routes:
 	}
 
 	// A purge becomes an event, with the node that has received it.
-	if got := node.AdminRequest("POST", "/cache/purge", `{"path": "/page"}`); got.Status != 202 {
+	if got := node.AdminRequest("POST", "/cache/purge", `{"path": "/page"}`); got.Status != 200 {
 		t.Fatalf("got status %d for a purge: %s", got.Status, got.Body)
 	}
 	want := "cache purged through " + node.Cluster().Self + ": /page"

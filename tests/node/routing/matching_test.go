@@ -159,7 +159,7 @@ routes: [{name: shop, path: [/a, /b], cache: {}, upstream: "${UPSTREAM}"}]
 
 	getTwiceAndCount(2) // one miss for each path
 
-	if resp := node.AdminRequest("POST", "/cache/purge", `{"route": "shop"}`); resp.Status != http.StatusAccepted {
+	if resp := node.AdminRequest("POST", "/cache/purge", `{"route": "shop"}`); resp.Status != http.StatusOK {
 		t.Fatalf("got %d: %s", resp.Status, resp.Body)
 	}
 
