@@ -20,7 +20,9 @@ import (
 // recordedState has state directories as ZIP archives.
 type recordedState struct {
 	Changes []byte `json:"changes"` // after [makeChanges], on a node with Redis and a cluster key
-	Usage   []byte `json:"usage"`   // after [recordUsageOnDisk], on a node with neither
+	Usage   []byte `json:"usage"`   // after [recordState], on a node with neither
+
+	UsageAt time.Time `json:"usage_at"` // decides the period
 }
 
 // archiveState returns the state directory of a stopped node, without the path of its temporary configuration.
@@ -67,18 +69,16 @@ func singleNodeWithQuota() harness.Config {
 	return config
 }
 
-// recordUsageOnDisk is like [recordUsage] without Redis, and returns the node's state directory.
-func recordUsageOnDisk(t *testing.T) []byte {
+// recordState archives the state directory of a stopped node, and that of another one with the usage of [recordUsage].
+func recordState(t *testing.T, changed *harness.Node) *recordedState {
 	t.Helper()
-	clock := testutil.NewRunningClock()
-	clock.Set(recordedAt)
-	node := startNodeWithClock(t, singleNodeWithQuota(), clock)
+	node := startNode(t, singleNodeWithQuota())
 
-	sendRequests(t, node, 3, "ann", "pro")
-	sendRequests(t, node, 5, "bob", noPlan)
-
+	sendRequests(t, node, 3, "ann", "pro").CheckStatus(t, "the third request of ann", 200)
+	sendRequests(t, node, 5, "bob", noPlan).CheckStatus(t, "the fifth request of bob", 200)
 	node.Stop()
-	return archiveState(t, node)
+
+	return &recordedState{Changes: archiveState(t, changed), Usage: archiveState(t, node), UsageAt: time.Now().UTC()}
 }
 
 // A node that starts with nothing but the state directory of an earlier release has all changes, and bills all usage.
@@ -94,7 +94,7 @@ func TestRecordedStateDirectory(t *testing.T) {
 		expectSessions(t, node, recorded.Sessions)
 
 		clock := testutil.NewRunningClock()
-		clock.Set(recordedAt.Add(time.Hour))
+		clock.Set(recorded.State.UsageAt)
 		node = startNodeWithClock(t, withRecordedState(t, singleNodeWithQuota(), recorded.State.Usage), clock)
 		want := map[string]int{"ann": 3, "bob": 5}
 		if list := listUsage(t, node, ""); !maps.Equal(list.counts(), want) || list.Warning != "" {

@@ -484,7 +484,7 @@ func TestRecordFormats(t *testing.T) {
 	// Record what the node leaves in Redis and on its disk.
 	node.Stop()
 	recorded.redisData = dumpRedis(t, server)
-	recorded.State = &recordedState{Changes: archiveState(t, node), Usage: recordUsageOnDisk(t)}
+	recorded.State = recordState(t, node)
 
 	recorded.Usage = recordUsage(t)
 	recorded.Certificates = []recordedCertificate{

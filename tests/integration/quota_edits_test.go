@@ -458,6 +458,9 @@ func TestRecordedUsageSurvivesAnEdit(t *testing.T) {
 			for key, value := range recorded.Usage.Redis.Strings {
 				data.Strings[strings.Replace(key, "name%3Acalls", escapedID, 1)] = value
 			}
+			if escapedID != "name%3Acalls" {
+				delete(data.Strings, storedQuotaIDs) // from format 5 on, it has the ID of the recorded quota
+			}
 			data.restore(t, client)
 			return server.Addr()
 		}
