@@ -426,7 +426,6 @@ func TestDamageIsAnErrorOrHarmless(t *testing.T) {
 			}
 
 			reopened, err := state.Open(options)
-
 			if err != nil {
 				expectError(t, err, file.Path()+" is damaged")
 				return

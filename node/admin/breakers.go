@@ -75,5 +75,5 @@ func (s *Server) override(c fiber.Ctx) error {
 	event := audit.Event{Action: audit.OverrideBreaker, Subject: override.Backend, Old: was, New: override.String()}
 	receipt := warnIfStale(s.record(c, event, change), stale)
 
-	return sendJSON(c, statusOf(receipt, fiber.StatusOK), overrideResponse{overrideRequest: request, Receipt: receipt})
+	return sendJSON(c, statusOf(receipt), overrideResponse{overrideRequest: request, Receipt: receipt})
 }

@@ -36,5 +36,5 @@ func (s *Server) purge(c fiber.Ctx) error {
 	}
 	receipt := s.record(c, event, change)
 
-	return sendJSON(c, statusOf(receipt, fiber.StatusOK), purgeResponse{RemovedHere: removed, Receipt: receipt})
+	return sendJSON(c, statusOf(receipt), purgeResponse{RemovedHere: removed, Receipt: receipt})
 }

@@ -64,11 +64,11 @@ func preferStaleError(err, stale error) error {
 	return err
 }
 
-// statusOf returns the HTTP status for the response to a change: ifDurable if the change is durable, and otherwise 202.
-func statusOf(receipt replicated.Receipt, ifDurable int) int {
+// statusOf returns the HTTP status for the response to a change: 200 if the change is durable, and otherwise 202.
+func statusOf(receipt replicated.Receipt) int {
 	if !receipt.Durable {
 		return fiber.StatusAccepted
 	}
 
-	return ifDurable
+	return fiber.StatusOK
 }

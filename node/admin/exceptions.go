@@ -28,7 +28,7 @@ func (r *exceptionResponse) warn(warning string) {
 }
 
 func (r *exceptionResponse) send(c fiber.Ctx) error {
-	return sendJSON(c, statusOf(r.Receipt, fiber.StatusOK), r)
+	return sendJSON(c, statusOf(r.Receipt), r)
 }
 
 // setException sets a block or an override in the name of the request's user, and commits it. It also returns the terms

@@ -176,7 +176,7 @@ func (s *Server) updateKey(c fiber.Ctx) error {
 	receipt := s.record(c, event, changes...)
 	receipt = s.warnIfConfigured(name, warnIfStale(receipt, stale))
 
-	return sendJSON(c, statusOf(receipt, fiber.StatusOK), keyResponse{Info: after, Receipt: receipt})
+	return sendJSON(c, statusOf(receipt), keyResponse{Info: after, Receipt: receipt})
 }
 
 // nullable is a JSON field that distinguishes an absent field from an explicit null. value is nil if the field is
@@ -241,7 +241,7 @@ func (s *Server) rotateKey(c fiber.Ctx) error {
 	receipt := s.warnIfConfigured(name, s.record(c, event, changes...))
 
 	response := newKeyResponse{Key: added.Key, Info: added.Info, Receipt: receipt}
-	return sendJSON(c, statusOf(receipt, fiber.StatusOK), response)
+	return sendJSON(c, statusOf(receipt), response)
 }
 
 // deleteKey responds to DELETE /keys/NAME.
@@ -280,7 +280,7 @@ func (s *Server) deleteKey(c fiber.Ctx) error {
 	}
 	receipt = s.warnIfConfigured(name, receipt)
 
-	return sendJSON(c, statusOf(receipt, fiber.StatusOK), keyResponse{Info: deleted, Receipt: receipt})
+	return sendJSON(c, statusOf(receipt), keyResponse{Info: deleted, Receipt: receipt})
 }
 
 // warnIfConfigured adds a warning to the receipt if the configuration file also has an API key with this name, because

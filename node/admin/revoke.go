@@ -59,7 +59,7 @@ func (s *Server) revoke(c fiber.Ctx) error {
 	}
 	receipt.Warning = cmp.Or(receipt.Warning, notANameHint(entry.User))
 
-	return sendJSON(c, statusOf(receipt, fiber.StatusOK), revocationResponse{Revocation: entry, Receipt: receipt})
+	return sendJSON(c, statusOf(receipt), revocationResponse{Revocation: entry, Receipt: receipt})
 }
 
 // checkNotCredential returns an error if value is a whole JWT or API key, pasted where a user name or token ID belongs.
@@ -105,7 +105,7 @@ func (s *Server) deleteRevocation(c fiber.Ctx) error {
 	event.New = s.opts.Revoked.Describe(entry)
 	receipt := warnIfStale(s.record(c, event, changes...), stale)
 
-	return sendJSON(c, statusOf(receipt, fiber.StatusOK), revocationResponse{Revocation: entry, Receipt: receipt})
+	return sendJSON(c, statusOf(receipt), revocationResponse{Revocation: entry, Receipt: receipt})
 }
 
 // readRevocation decodes the revocation in the body of a request.
