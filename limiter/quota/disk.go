@@ -165,7 +165,7 @@ func (d *disk) readInTime(read func() error) error {
 
 	d.lateReads.Add(1)
 	go func() {
-		_ = <-result // the caller has given up
+		<-result //nolint:errcheck // the caller has given up
 		d.lateReads.Add(-1)
 	}()
 	return errDiskHangs
