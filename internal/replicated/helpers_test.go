@@ -163,7 +163,7 @@ func (c *testCluster) addNodes(size int) {
 // members returns the names of all nodes that are not down.
 func (c *testCluster) members() (names []string) {
 	for _, node := range c.nodes {
-		if !node.isDown {
+		if !node.isDown.Load() {
 			names = append(names, node.name)
 		}
 	}
@@ -192,7 +192,7 @@ type testNode struct {
 	keys    []secret.String // the cluster keys; the first one encrypts
 	index   entries         // built from the calls to OnChange
 	skew    time.Duration   // how far its clock is ahead
-	isDown  bool
+	isDown  atomic.Bool
 
 	stateDir string // if it is set, the node has a state file
 	disk     *state.File
@@ -207,7 +207,7 @@ func (n *testNode) restartWithKeys(keys ...secret.String) {
 	n.index = index
 	n.keys = keys
 	n.skew = 0
-	n.isDown = false
+	n.isDown.Store(false)
 
 	options := Options{
 		Self:    n.name,
@@ -261,7 +261,7 @@ func (n *testNode) closeDisk() {
 
 // kill ends a node without letting it save anything.
 func (n *testNode) kill() {
-	n.isDown = true
+	n.isDown.Store(true)
 	n.closeDisk()
 }
 
