@@ -120,7 +120,7 @@ func (l *RateLimit) Limit(owner string) limiter.Limit {
 		Wait:        time.Duration(l.WaitMS) * time.Millisecond,
 
 		Strict:         l.Strict != nil && *l.Strict,
-		StrictIfSmall:  l.Strict == nil,
+		AutoStrict:     l.Strict == nil,
 		IsCostMeasured: l.CostFrom == "bytes" || l.CostFrom == "ms",
 	}
 
