@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -27,8 +26,6 @@ const (
 
 	// quotaIDsInterval is how often a node with quotas compares its table with the one in Redis.
 	quotaIDsInterval = 5 * time.Second
-	// quotaIDsSaveTimeout is how long a reload waits for each write to the disk.
-	quotaIDsSaveTimeout = 10 * time.Second
 )
 
 // quotaIDs keeps the table that says under which ID each quota counts; see package quotaid. The table is in the node's
@@ -50,8 +47,8 @@ type quotaIDs struct {
 	isInformed bool
 	guessed    []quotaid.Quota // the quotas in use until then
 
-	saving chan struct{} // has a value during a write to the file, and guards saved; capacity 1
-	saved  []byte        // what the file has
+	saver state.Saver
+	saved []byte // what the file has; only used by the saver's writes
 }
 
 // newQuotaIDs loads the table from the node's state file.
@@ -75,7 +72,7 @@ func newQuotaIDs(n *Node) (*quotaIDs, error) {
 
 	return &quotaIDs{
 		write:      n.state.Write,
-		saving:     make(chan struct{}, 1),
+		saver:      state.NewSaver(),
 		redis:      n.redis,
 		now:        n.options.Now,
 		log:        n.log,
@@ -226,29 +223,8 @@ func (q *quotaIDs) merge(other quotaid.Table) (merged quotaid.Table, hasChanged 
 }
 
 // save writes the table to the state file if it has changed. It waits until ctx is done, and for at most
-// [quotaIDsSaveTimeout].
-func (q *quotaIDs) save(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, quotaIDsSaveTimeout)
-	defer cancel()
-
-	// A write to a disk cannot be canceled, and can block for good. So it has its own goroutine, and only one runs.
-	result := make(chan error, 1)
-	select {
-	case q.saving <- struct{}{}:
-		go func() {
-			defer func() { <-q.saving }()
-			result <- q.writeUnsaved()
-		}()
-	case <-ctx.Done():
-	}
-
-	select {
-	case err := <-result:
-		return err
-	case <-ctx.Done():
-		return errors.New("the disk does not respond")
-	}
-}
+// [state.WriteTimeout].
+func (q *quotaIDs) save(ctx context.Context) error { return q.saver.Save(ctx, q.writeUnsaved) }
 
 func (q *quotaIDs) writeUnsaved() error {
 	q.mu.Lock()

@@ -28,7 +28,7 @@ func TestHungDiskDoesNotBlockTheIDsOfQuotas(t *testing.T) {
 			<-recovered
 			return nil
 		}
-		ids := &quotaIDs{write: hang, now: time.Now, saving: make(chan struct{}, 1), isInformed: true}
+		ids := &quotaIDs{write: hang, now: time.Now, saver: state.NewSaver(), isInformed: true}
 		ids.record(ids.resolve(quotaOnOrders("first")))
 
 		expectWait := func(ctx context.Context, want time.Duration) {
@@ -38,8 +38,8 @@ func TestHungDiskDoesNotBlockTheIDsOfQuotas(t *testing.T) {
 				t.Errorf("got %v after %v, want an error after %v", err, time.Since(start), want)
 			}
 		}
-		expectWait(t.Context(), quotaIDsSaveTimeout) // for its own write
-		expectWait(t.Context(), quotaIDsSaveTimeout) // for the earlier one
+		expectWait(t.Context(), state.WriteTimeout) // for its own write
+		expectWait(t.Context(), state.WriteTimeout) // for the earlier one
 
 		shutdown, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()

@@ -20,8 +20,6 @@ const MaxAbsence = 400 * 24 * time.Hour
 const (
 	// saveInterval is how often the entries that no commit has saved are written to the disk.
 	saveInterval = time.Second
-	// saveTimeout is how long a commit waits for the disk.
-	saveTimeout = 10 * time.Second
 	// diskDelay is how long a starting node tries Redis before it falls back on the disks.
 	diskDelay = 2 * time.Second
 )
@@ -47,8 +45,8 @@ type disk struct {
 	isRestored bool    // Restore has succeeded; a save before that could make a stale file look current
 	restored   replica // what the file had at the start
 
-	saving chan struct{} // has capacity 1, and holds a value during a save
-	saved  replica       // what the file has now; guarded by saving
+	saver state.Saver
+	saved replica // what the file has now; only used by the saver's writes
 }
 
 // Restore merges the node's state file and all spare ones into the maps. Call it once, after the last [Group.NewMap]
@@ -191,29 +189,14 @@ func (g *Group) Save(ctx context.Context) error {
 		return nil
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, saveTimeout)
-	defer cancel()
-
-	// A write to a disk cannot be canceled, and can block for good. So it has its own goroutine, and only one runs.
-	result := make(chan error, 1)
-	select {
-	case g.disk.saving <- struct{}{}:
-		go func() {
-			defer func() { <-g.disk.saving }()
-			result <- g.writeUnsaved()
-		}()
-	case <-ctx.Done():
+	err := g.disk.saver.Save(ctx, g.writeUnsaved)
+	if errors.Is(err, state.ErrHung) {
+		return fmt.Errorf("cannot write %s: %w", file.Path(), err)
 	}
-
-	select {
-	case err := <-result:
-		return err
-	case <-ctx.Done():
-		return fmt.Errorf("cannot write %s: the disk does not respond", file.Path())
-	}
+	return err
 }
 
-// writeUnsaved writes what the file lacks in one transaction. The caller must hold g.disk.saving.
+// writeUnsaved writes what the file lacks in one transaction. Only the saver may call it.
 func (g *Group) writeUnsaved() error {
 	var records []state.Record
 
@@ -251,7 +234,7 @@ func (g *Group) writeUnsaved() error {
 	return nil
 }
 
-// currentReplica describes the file as it is after a save. The caller must hold g.disk.saving.
+// currentReplica describes the file as it is after a save.
 func (g *Group) currentReplica() replica {
 	hour := g.Now().UTC().Truncate(time.Hour)
 	saved := g.disk.saved

@@ -116,7 +116,10 @@ func TestChangeIsNotDurableOnAFailingDisk(t *testing.T) {
 func TestCommitDoesNotWaitForeverForTheDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := newClusterWithoutRedis(t, 1, MapOptions{Capacity: 10}).addDisks().nodes[0]
-		node.group.disk.saving <- struct{}{} // as a write that never returns does
+		_ = node.group.disk.saver.Save(t.Context(), func() error {
+			<-t.Context().Done()
+			return nil
+		})
 
 		receipt := node.setAndCommit("ann", "revoked")
 
