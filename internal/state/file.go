@@ -32,8 +32,9 @@ type File struct {
 
 	hasCreatedDir bool // dir did not exist before, under any name
 
-	readOnly error                 // why no write can succeed
-	failure  atomic.Pointer[error] // the result of the last write
+	readOnly  error                     // why no write can succeed
+	failure   atomic.Pointer[error]     // the result of the last write
+	busySince atomic.Pointer[time.Time] // when the write in progress began; nil if there is none
 
 	writing sync.Mutex  // held during a write, and guards the next two fields
 	info    os.FileInfo // identifies the open file
@@ -56,8 +57,12 @@ func (f *File) ID() string { return f.id }
 // IsReadOnly reports whether the file could not be opened for writing. [File.Err] then has the reason.
 func (f *File) IsReadOnly() bool { return f.readOnly != nil }
 
-// Err returns why the file is read-only, or else the error of the last write. It does not wait for the disk.
+// Err returns why the file is read-only, that a write hangs, or else the error of the last write. It does not wait for
+// the disk.
 func (f *File) Err() error {
+	if since := f.busySince.Load(); since != nil && time.Since(*since) >= WriteTimeout {
+		return fmt.Errorf("cannot write %s: %w", f.path, ErrHung)
+	}
 	if failure := f.failure.Load(); failure != nil {
 		return *failure
 	}
@@ -190,6 +195,9 @@ func (f *File) update(change func(*bbolt.Tx, *header) error) error {
 	if f.isBroken() {
 		return f.Err()
 	}
+
+	f.busySince.Store(new(time.Now()))
+	defer f.busySince.Store(nil)
 
 	err := guard(func() error { return f.updateLocked(change) })
 	if err != nil {

@@ -68,8 +68,12 @@ func Open(o Options) (*File, error) {
 		return f, nil
 	}
 
+	if err := f.UseKeys(o.Keys); err != nil {
+		o.Log.Warn().Err(err).Msg("cannot seal a state file with the first cluster.secret_key")
+	}
+
 	// The write shows whether the disk has room, and marks the file as the latest. Err reports a failure.
-	if err := f.UseKeys(o.Keys); err == nil && !f.written.IsZero() {
+	if !f.written.IsZero() {
 		_ = f.Write()
 	}
 	return f, nil
@@ -203,7 +207,7 @@ func (f *File) create() error {
 		}
 	}
 
-	err = f.replaceLocked(nil)
+	err = f.replaceLocked(nil, f.options.Now())
 	if f.db == nil {
 		f.path = ""
 	}
@@ -213,13 +217,27 @@ func (f *File) create() error {
 // EachSpare calls read for each other file of the gateway that no node is using, and that the node's keys open. A spare
 // is left by a node that has not come back, and can have changes that no other file has.
 func (f *File) EachSpare(read func(spare *File) error) error {
+	return f.eachOtherFile(func(path string) error {
+		spare, err := openVerified(path, f.options.Keys)
+		if err != nil {
+			return err
+		}
+		return errors.Join(read(spare), spare.Close())
+	})
+}
+
+// eachOtherFile visits the gateway's other files with the directory locked. It goes on after errInUse and errWrongKey.
+func (f *File) eachOtherFile(visit func(path string) error) error {
 	if f.dir == "" {
 		return nil
 	}
 
 	// Without the lock, a starting node would take a spare that is being read for a file in use.
-	if unlock, err := lockDirectory(f.options.Dir); err == nil {
+	unlock, err := lockDirectory(f.options.Dir)
+	if err == nil {
 		defer unlock()
+	} else if f.readOnly == nil {
+		return err
 	}
 
 	paths, err := listFiles(f.dir)
@@ -228,15 +246,7 @@ func (f *File) EachSpare(read func(spare *File) error) error {
 	}
 
 	for _, path := range slices.DeleteFunc(paths, func(path string) bool { return path == f.path }) {
-		spare, err := openVerified(path, f.options.Keys)
-		if errors.Is(err, errInUse) || errors.Is(err, errWrongKey) {
-			continue
-		}
-		if err != nil {
-			return err
-		}
-
-		if err := errors.Join(read(spare), spare.Close()); err != nil {
+		if err := visit(path); err != nil && !errors.Is(err, errInUse) && !errors.Is(err, errWrongKey) {
 			return err
 		}
 	}

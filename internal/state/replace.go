@@ -5,15 +5,20 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"time"
 
 	"go.etcd.io/bbolt"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// UseKeys seals the file with the first of the cluster keys. If that fails, each write tries again, and fails until it
-// has succeeded.
+// UseKeys seals the file and its spares with the first of the cluster keys. If that fails for the node's own file, each
+// write tries again, and fails until it has succeeded.
 func (f *File) UseKeys(clusterKeys []secret.String) error {
+	return errors.Join(f.resealOwn(clusterKeys), f.resealSpares(clusterKeys))
+}
+
+func (f *File) resealOwn(clusterKeys []secret.String) error {
 	codecs, err := newCodecs(clusterKeys, f.id)
 	if err != nil {
 		return err
@@ -30,16 +35,55 @@ func (f *File) UseKeys(clusterKeys []secret.String) error {
 	return f.Write()
 }
 
-// resealLocked replaces the file with one that has the codec f.wanted.
-func (f *File) resealLocked() error {
-	var records []storedRecord
-	err := f.db.View(func(tx *bbolt.Tx) error {
+// resealSpares keeps the free files readable after a key rotation, and keeps a leaked key from opening them.
+func (f *File) resealSpares(clusterKeys []secret.String) error {
+	if f.readOnly != nil || len(clusterKeys) == 0 {
+		return nil
+	}
+
+	return f.eachOtherFile(func(path string) error {
+		spare, _, err := openForReading(path, clusterKeys)
+		if err != nil {
+			return err
+		}
+		_ = spare.Close() // nothing was written
+
+		codecs, err := newCodecs(clusterKeys, spare.id)
+		if err != nil || codecs[0].key.Fingerprint == spare.codec.key.Fingerprint {
+			return err
+		}
+
+		// Verify it first, or the new checksum would cover up any damage.
+		spare, err = openVerified(path, clusterKeys)
+		if err != nil {
+			return err
+		}
+		defer spare.Close()
+
+		spare.wanted = codecs[0]
+		records, err := spare.recode()
+		if err != nil {
+			return err
+		}
+		return spare.replaceLocked(records, spare.written) // a later time would make it the latest file
+	})
+}
+
+// recode returns all records in the form of the codec f.wanted.
+func (f *File) recode() (records []storedRecord, err error) {
+	err = f.view(func(tx *bbolt.Tx) error {
 		return eachStored(tx, func(stored storedRecord) error {
 			record, err := f.codec.decode(stored)
 			records = append(records, f.wanted.encode(record))
 			return err
 		})
 	})
+	return records, err
+}
+
+// resealLocked replaces the file with one that has the codec f.wanted.
+func (f *File) resealLocked() error {
+	records, err := f.recode()
 	if err != nil {
 		return err
 	}
@@ -51,12 +95,12 @@ func (f *File) resealLocked() error {
 	}
 	defer unlock()
 
-	return f.replaceLocked(records)
+	return f.replaceLocked(records, f.options.Now())
 }
 
 // replaceLocked creates the file with these records of the codec f.wanted, or replaces it atomically. So a file never
 // exists without its header. The caller must also hold the lock of the directory.
-func (f *File) replaceLocked(records []storedRecord) error {
+func (f *File) replaceLocked(records []storedRecord, written time.Time) error {
 	temporary := f.path + ".new"
 	if err := os.Remove(temporary); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -69,7 +113,7 @@ func (f *File) replaceLocked(records []storedRecord) error {
 	}
 
 	err = db.Update(func(tx *bbolt.Tx) error {
-		h := header{Format: format, ID: f.id, Key: f.wanted.key.Fingerprint, Written: f.options.Now().UTC()}
+		h := header{Format: format, ID: f.id, Key: f.wanted.key.Fingerprint, Written: written.UTC()}
 		if err := put(tx, &h, records); err != nil {
 			return err
 		}

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -184,9 +185,9 @@ func TestWrongKeyDoesNotSelectAnOlderSpare(t *testing.T) {
 	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	old := state.Options{Dir: t.TempDir(), Keys: []secret.String{"old"}, Now: func() time.Time { return now }}
 	file := open(t, old)
-	_ = open(t, old).Close()
+	other := open(t, old) // it is in use, and so keeps the old key
 	now = now.Add(time.Second)
-	if err := errors.Join(file.UseKeys([]secret.String{"new", "old"}), file.Close()); err != nil {
+	if err := errors.Join(file.UseKeys([]secret.String{"new", "old"}), file.Close(), other.Close()); err != nil {
 		t.Fatal(err)
 	}
 
@@ -196,6 +197,50 @@ func TestWrongKeyDoesNotSelectAnOlderSpare(t *testing.T) {
 	if got := open(t, state.Options{Dir: old.Dir, Keys: []secret.String{"new"}}).Path(); got != file.Path() {
 		t.Errorf("the new key opens %s, want %s", got, file.Path())
 	}
+}
+
+// A rolling update leaves a spare behind. A key that is replaced may have leaked, so it must not open that one either.
+func TestKeyRotationResealsTheSpares(t *testing.T) {
+	now := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	options := state.Options{Dir: t.TempDir(), Keys: []secret.String{"old"}, Now: func() time.Time { return now }}
+	spare := open(t, options)
+	file := open(t, options)
+	write(t, spare, "ann", "revoked")
+	_ = spare.Close()
+	now = now.Add(time.Second)
+
+	if err := errors.Join(file.UseKeys([]secret.String{"new", "old"}), file.Close()); err != nil {
+		t.Fatal(err)
+	}
+
+	options.Keys = []secret.String{"new"}
+	if got := open(t, options).Path(); got != file.Path() {
+		t.Errorf("the next node takes %s, want the latest file %s", got, file.Path())
+	}
+	expectUsers(t, open(t, options), map[string]string{"ann": "revoked"})
+}
+
+func TestHungWriteIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var delay time.Duration
+		slowClock := func() time.Time { // a write reads the clock
+			time.Sleep(delay)
+			return time.Now()
+		}
+		file := open(t, state.Options{Dir: t.TempDir(), Now: slowClock})
+		delay = 2 * state.WriteTimeout
+
+		go func() { _ = file.Write() }()
+
+		time.Sleep(state.WriteTimeout)
+		if err := file.Err(); !errors.Is(err, state.ErrHung) {
+			t.Errorf("during the write, got %v, want %v", err, state.ErrHung)
+		}
+		time.Sleep(delay)
+		if err := file.Err(); err != nil {
+			t.Errorf("after the write, got %v", err)
+		}
+	})
 }
 
 func TestOnlyNodeDoesNotStartBesideAnother(t *testing.T) {
