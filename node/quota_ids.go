@@ -111,10 +111,10 @@ func (q *quotaIDs) resolveFirst(described []quotaid.Quota) assignment {
 		return q.resolve(nil)
 	}
 
-	q.sync(context.Background(), true)
+	q.syncBriefly(true)
 	if _, _, isGuess := q.current(); isGuess {
 		// Try once more now: as soon as there are counts under a guessed ID, it looks like the right one.
-		q.sync(context.Background(), true)
+		q.syncBriefly(true)
 	}
 	return q.resolve(described)
 }
@@ -157,6 +157,15 @@ func (q *quotaIDs) sync(ctx context.Context, usesRedis bool) {
 	}
 }
 
+// syncBriefly is [quotaIDs.sync] for a start or a reload, which must not wait for the scan of a large Redis. That scan
+// is left to [reloader.followQuotaIDs], which has no deadline.
+func (q *quotaIDs) syncBriefly(usesRedis bool) {
+	ctx, cancel := context.WithTimeout(context.Background(), catchUpTimeout)
+	defer cancel()
+
+	q.sync(ctx, usesRedis)
+}
+
 func (q *quotaIDs) syncRedis(ctx context.Context) error {
 	callCtx, cancel := q.redis.WithTimeout(ctx, q.redis.SetupTimeout)
 	defer cancel()
@@ -181,9 +190,6 @@ func (q *quotaIDs) syncRedis(ctx context.Context) error {
 
 // inferFromCounts finds out which quotas have been in use, for a Redis that has counts but no table.
 func (q *quotaIDs) inferFromCounts(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
-	defer cancel()
-
 	found, err := quota.StoredIDs(ctx, q.redis)
 	if err != nil {
 		return err // some of the IDs could match a quota whose own counts were not found

@@ -23,7 +23,7 @@ func (r *reloader) compileFirst(cfg *config.Config) (*routes.Snapshot, assignmen
 func (r *reloader) compile(cfg *config.Config) (*routes.Snapshot, assignment, error) {
 	described := routes.DescribeQuotas(cfg)
 	if len(described) > 0 {
-		r.quotaIDs.sync(context.Background(), r.mayReachRedis())
+		r.quotaIDs.syncBriefly(r.mayReachRedis())
 	}
 
 	assigned, err := r.quotaIDs.assign(described)
@@ -47,7 +47,7 @@ func (r *reloader) recordQuotas(assigned assignment) {
 
 	hasQuotas := len(assigned.quotas) > 0 || len(assigned.previous) > 0
 	if hasQuotas && !assigned.isGuess {
-		r.quotaIDs.sync(context.Background(), r.mayReachRedis())
+		r.quotaIDs.syncBriefly(r.mayReachRedis())
 	}
 }
 
