@@ -2,10 +2,13 @@ package quota
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
@@ -150,5 +153,30 @@ func TestExportWarnsOfThePeriodsThatARemovedRedisHasCounted(t *testing.T) {
 		node = startOnDisk(t, disk, ann.Limit)
 		expectExport(t, node.Set, ann.Limit, PreviousPeriod, 2, warning)
 		expectExport(t, node.Set, ann.Limit, CurrentPeriod, 0, "")
+	})
+}
+
+func TestRemovedRedisIsLoggedOnceWhicheverSaveNoticesIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := newFakeDisk()
+		ann := strictQuota()
+		node := startWithRedisAndDisk(t, newRedisInBubbleTime(t), disk)
+		node.UseQuotas([]*limiter.Limit{ann.Limit})
+		time.Sleep(settleWait)
+		node.stopCleanly()
+
+		// The save of UseQuotas fails, so a periodic save is the first.
+		var log strings.Builder
+		options := nodeOptions(nil, 1)
+		options.Log = zerolog.New(&log)
+		disk.setFaults(noFault, func() error { return errDiskFull })
+		node = startWithLedger(t, options, disk, ann.Limit)
+		disk.repair()
+		time.Sleep(settleWait)
+		node.stopCleanly()
+
+		if got := strings.Count(log.String(), "redis is no longer configured"); got != 1 {
+			t.Errorf("got %d warnings, want 1, in the log:\n%s", got, &log)
+		}
 	})
 }

@@ -42,11 +42,7 @@ func (s *Set) UseQuotas(quotas []*limiter.Limit) {
 		return
 	}
 
-	redisUntil := s.disk.ledger.RedisUntil()
 	_ = s.awaitSave(s.ctx) // is logged and repeated
-	if !s.disk.ledger.RedisUntil().Equal(redisUntil) {
-		s.log.Warn().Msg("limiter: redis is no longer configured, so quotas lack the usage that was counted there")
-	}
 }
 
 // noteChangeLocked makes the next save write the counter, unless it is known to equal the count on the disk.
@@ -95,7 +91,12 @@ func (s *Set) saveUntilClosed() {
 		s.setClock(s.now(), s.disk.now()) // the monotonic clock misses a suspend, and a correction of the date
 		s.refundOldEstimates()
 
+		redisUntil := s.disk.ledger.RedisUntil()
 		err := s.save()
+		if !s.disk.ledger.RedisUntil().Equal(redisUntil) {
+			s.log.Warn().Msg("limiter: redis is no longer configured, so quotas lack the usage that was counted there")
+		}
+
 		if err == nil {
 			s.closeOldPeriods()
 			err = s.disk.ledger.Expire(s.redisTime(s.now()))
