@@ -78,6 +78,9 @@ func (d *fakeDisk) Write(records ...state.Record) error {
 				d.tables[r.Table] = map[string][]byte{}
 			}
 			d.tables[r.Table][r.Key] = r.Value
+			if r.Value == nil {
+				delete(d.tables[r.Table], r.Key)
+			}
 			d.written++
 		}
 	})

@@ -106,6 +106,6 @@ func (c *counter) share(limit *limiter.Limit, cost, nodes int) int {
 	share := min(max(left/nodes, cost), left)
 
 	// A refund that was sent frees no tokens here even without a reply, because other nodes may have taken them.
-	used := c.reporting + c.unreported + c.failedRefund
+	used := c.reporting + c.unreported + c.failedRefund + c.inherited
 	return share - used
 }

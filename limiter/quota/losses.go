@@ -39,10 +39,16 @@ type lossTracking struct {
 // Losses returns the record of lost usage, which the caller must share with the other nodes.
 func (s *Set) Losses() *losses.Tracker { return s.losses.tracker }
 
-// TrackLosses starts to watch for lost usage. Call it if a quota is configured; further calls do nothing.
+// TrackLosses starts to watch for lost usage, and to keep unsent usage in the state file. Call it if a quota is
+// configured; further calls do nothing.
 func (s *Set) TrackLosses() {
-	if s.redis != nil && s.losses.isOn.CompareAndSwap(false, true) {
-		s.running.Go(s.watchLosses)
+	if s.redis == nil || s.losses.isOn.Swap(true) {
+		return
+	}
+
+	s.running.Go(s.watchLosses)
+	if s.unsent != nil {
+		go s.saveUnsentUntilClosed() // not in s.running, because it saves last, and the disk can hang
 	}
 }
 
@@ -52,6 +58,7 @@ func (s *Set) watchLosses() {
 		s.recordUnsent()
 
 		if s.health.IsAvailable() {
+			s.replayUnsent()
 			if err := s.losses.tracker.Sync(s.ctx); err != nil {
 				// The next round tries again. The breaker reports an outage, and a listing fails with this error.
 				s.log.Debug().Err(err).Msg("limiter: cannot store the record of lost usage")

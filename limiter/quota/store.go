@@ -101,17 +101,22 @@ func (s *Set) peekLocked(b limiter.Bucket, v view) *counter {
 	return s.newCounter(key, b.Limit, period)
 }
 
-// newCounter returns a counter that knows of no usage, without adding it to the store.
+// newCounter returns a counter without a reply, and does not add it to the store. The store must be locked.
 func (s *Set) newCounter(key []byte, limit *limiter.Limit, period *Period) *counter {
 	// Each node has its own receipts. The two keys share their memory.
 	receiptsKey := string(key) + ":" + s.node
-	return &counter{
+	c := &counter{
 		set:         s,
 		key:         receiptsKey[:len(key)],
 		receiptsKey: receiptsKey,
 		limit:       limit,
 		period:      period,
 	}
+
+	if s.unsent != nil {
+		s.unsent.restoreLocked(c)
+	}
+	return c
 }
 
 func (s *store) addLocked(c *counter) {
@@ -132,6 +137,10 @@ func (s *Set) currentLocked(c *counter) *counter {
 	// A successor may have changed the count on the disk, and been evicted too. So the count must be loaded again.
 	if s.disk != nil {
 		c = s.newCounter([]byte(c.key), c.limit, c.period)
+	}
+
+	if s.unsent != nil {
+		s.unsent.restoreLocked(c)
 	}
 
 	s.addLocked(c)

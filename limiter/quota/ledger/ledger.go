@@ -1,5 +1,5 @@
 // Package ledger stores the counts of quotas in a node's state file, if there is no Redis. It also records the periods
-// whose counts may be incomplete.
+// whose counts may be incomplete. With Redis, it stores the usage that an outage has held up (unsent.go).
 //
 // # Format
 //
@@ -69,11 +69,13 @@ type Ledger struct {
 	// hasRedisNote is set until the note that Open has found is replaced by [index.RedisUntil].
 	hasRedisNote bool
 
+	unsent map[string]*Process // see [Ledger.TakeUnsent]
+
 	// index is replaced after it was written, and never modified.
 	index atomic.Pointer[index]
 }
 
-// Open reads the index of the ledger in a file. It writes nothing.
+// Open reads the index of the ledger in a file, and the unsent usage. It writes nothing.
 func Open(file File, now time.Time) (*Ledger, error) {
 	stored, err := file.Get(indexTable, indexKey)
 	if err != nil {
@@ -94,7 +96,12 @@ func Open(file File, now time.Time) (*Ledger, error) {
 		return nil, err
 	}
 
-	l := &Ledger{file: file, hasRedisNote: len(redisNote) > 0}
+	unsent, err := readUnsent(file)
+	if err != nil {
+		return nil, err
+	}
+
+	l := &Ledger{file: file, hasRedisNote: len(redisNote) > 0, unsent: unsent}
 	l.index.Store(found)
 	return l, nil
 }
@@ -203,7 +210,7 @@ func (l *Ledger) Expire(now time.Time) error {
 	return l.write(next, nil)
 }
 
-// Clear deletes everything. The index goes last, so that no table is ever left without its entry.
+// Clear deletes all counts. The index goes last, so that no table is ever left without its entry.
 func (l *Ledger) Clear() error {
 	for name := range maps.Keys(l.index.Load().Tables) {
 		if err := l.file.DropTable(name); err != nil {
