@@ -27,7 +27,8 @@ const (
 	// maxReads bounds the concurrent reads, because each blocks a thread if the disk hangs.
 	maxReads = 16
 	// maxRows bounds the callers of a quota in one period, if strangers can invent its keys. Otherwise they could fill
-	// the disk, which also stores the revocations. Further callers are counted only in memory.
+	// the disk, which also stores the revocations. Further callers are counted only in memory. If customers can invent
+	// a part of their keys, it bounds the callers of each customer, so that none can push another off the bill.
 	maxRows = 100_000
 )
 

@@ -197,8 +197,8 @@ func (s *Set) loadAll(counters []*counter) (err error) {
 // be evicted meanwhile, and its successor would load the old count.
 func (s *Set) saveBatch(counters []*counter) error {
 	written := make(map[*counter]savedCount, len(counters))
-	addedRows := map[ledger.Table]int{}
 	change := s.startChange()
+	change.Rows = map[ledger.RowGroup]int{}
 
 	for _, c := range counters {
 		s.mu.Lock()
@@ -206,23 +206,23 @@ func (s *Set) saveBatch(counters []*counter) error {
 		_, isDirty := s.dirty[c]
 		current := savedCount{used: c.unreported, terms: c.lastRequest.terms}
 		count := ledger.Count{Table: tableOf(c), Key: c.key, ExpiresAt: expiryOf(c)}
-		count.AddsRow = !saved.hasRow && hasInventedKeys(c.limit)
+		group, isBounded := rowGroupOf(c)
 		s.mu.Unlock()
 
 		if !isLoaded || !isDirty {
 			continue
 		}
 
-		table := count.Table
-		if count.AddsRow && s.disk.ledger.Rows(table)+addedRows[table] >= maxRows {
-			// The counter passes for saved, so that it can be evicted. It limits its caller until then.
-			written[c] = current
-			loss := ledger.Loss{Period: table.Period, Cause: ledger.Dropped, LimitID: table.LimitID}
-			change.Losses = append(change.Losses, loss)
-			continue
-		}
-		if count.AddsRow {
-			addedRows[table]++
+		if isBounded && !saved.hasRow {
+			hasRoom, err := s.addRow(&change, group)
+			if err != nil {
+				return err
+			}
+			if !hasRoom {
+				// The counter passes for saved, so that it can be evicted. It limits its caller until then.
+				written[c] = current
+				continue
+			}
 		}
 
 		current.hasRow = true
@@ -239,6 +239,33 @@ func (s *Set) saveBatch(counters []*counter) error {
 		s.noteSaved(c, count)
 	}
 	return nil
+}
+
+// rowGroupOf returns the rows among which a new row of c counts, and whether maxRows applies to them. The store must be
+// locked.
+func rowGroupOf(c *counter) (group ledger.RowGroup, isBounded bool) {
+	if hasInventedKeys(c.limit) {
+		return ledger.RowGroup{Table: tableOf(c)}, true
+	}
+	return ledger.RowGroup{Table: tableOf(c), Customer: c.customer}, c.customer != ""
+}
+
+// addRow counts a new row in a change. If its group is full, it adds a loss instead.
+func (s *Set) addRow(change *ledger.Change, group ledger.RowGroup) (hasRoom bool, err error) {
+	rows, isKnown := change.Rows[group]
+	if !isKnown {
+		if rows, err = s.disk.ledger.Rows(group); err != nil {
+			return false, err
+		}
+	}
+
+	if rows >= maxRows {
+		change.Losses = append(change.Losses, group.LossWhenFull())
+		return false, nil
+	}
+
+	change.Rows[group] = rows + 1
+	return true, nil
 }
 
 // hasInventedKeys reports whether strangers can add callers to a quota. A quota by user or claim counts its anonymous

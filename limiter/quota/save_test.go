@@ -272,6 +272,43 @@ func TestInventedCallersGetABoundedNumberOfRows(t *testing.T) {
 	})
 }
 
+// With key_by: [header:X, user], one customer must neither fill the disk nor push another off the bill.
+func TestEachCustomerGetsABoundedNumberOfRows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := newFakeDisk()
+		quota := daily(limiter.Limit{Capacity: 2, CustomerParts: 0b10})
+
+		node := startOnDisk(t, disk, quota)
+		for i := range maxRows + 100 {
+			sendRequest(t, node.Set, limiter.Bucket{Limit: quota, Key: strconv.Itoa(i) + ",eve"})
+			if i%1000 == 0 {
+				synctest.Wait() // the disk is faster than the callers
+			}
+		}
+		node.stopCleanly()
+
+		node = startOnDisk(t, disk, quota)
+		sendRequest(t, node.Set, limiter.Bucket{Limit: quota, Key: "late,eve"})
+		sendRequests(t, node.Set, 2, limiter.Bucket{Limit: quota, Key: "late,ann"})
+
+		// A request that outlasts its counter must not get round the bound.
+		request := reserve(t, node.Set, limiter.Bucket{Limit: quota, Key: "slow,eve"})
+		time.Sleep(time.Second)
+		node.Retain(nil)
+		request.commitCost(2)
+
+		want := maxRows + 2 // eve's first callers, and ann's requests
+		expectExport(t, node.Set, quota, CurrentPeriod, want, "no room for more callers of one customer")
+		node.stopCleanly()
+
+		time.Sleep(3 * 24 * time.Hour)
+		startOnDisk(t, disk, quota).stopCleanly()
+		if tables := disk.afterKill().tables; len(tables) != 1 {
+			t.Errorf("%d tables are left after the period has expired, want only the index", len(tables))
+		}
+	})
+}
+
 func TestOnlyVerifiedCallersHaveUnboundedRows(t *testing.T) {
 	for _, test := range []struct {
 		id, scope   string

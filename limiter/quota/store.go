@@ -8,6 +8,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/fairmap"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota/ledger"
 )
 
 // MaxBytes is about how much memory the counters of a node need when it stores as many as it can, for users whose names
@@ -83,6 +84,9 @@ func (s *Set) useLocked(b limiter.Bucket, v view) *counter {
 	c := s.counters.Use(key)
 	if c == nil {
 		c = s.newCounter(key, b.Limit, period)
+		if s.disk != nil {
+			c.customer = ledger.CustomerOf(b.Limit.CustomerOf(b.Key))
+		}
 		s.addLocked(c)
 	}
 
@@ -136,7 +140,9 @@ func (s *Set) currentLocked(c *counter) *counter {
 
 	// A successor may have changed the count on the disk, and been evicted too. So the count must be loaded again.
 	if s.disk != nil {
-		c = s.newCounter([]byte(c.key), c.limit, c.period)
+		evicted := c
+		c = s.newCounter([]byte(evicted.key), evicted.limit, evicted.period)
+		c.customer = evicted.customer
 	}
 
 	if s.unsent != nil {

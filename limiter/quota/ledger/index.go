@@ -36,7 +36,7 @@ type tableEntry struct {
 	LimitID   string    `json:"limit"`
 	Period    string    `json:"period"`
 	ExpiresAt time.Time `json:"expires_at"`
-	Rows      int       `json:"rows,omitzero"` // see [Count.AddsRow]
+	Rows      int       `json:"rows,omitzero"` // see [RowGroup]
 }
 
 // Loss says that the counts of a period may be incomplete.
@@ -54,9 +54,10 @@ type Cause string
 
 // These are the values of [Cause].
 const (
-	Crash      Cause = "crash"       // the node has stopped without closing the period
-	Dropped    Cause = "dropped"     // counts have left the memory before they were saved
-	OtherNodes Cause = "other_nodes" // the node was one of several, which each had their own counts
+	Crash        Cause = "crash"         // the node has stopped without closing the period
+	Dropped      Cause = "dropped"       // counts have left the memory before they were saved
+	OtherNodes   Cause = "other_nodes"   // the node was one of several, which each had their own counts
+	CustomerFull Cause = "customer_full" // a customer has had more callers than the file keeps
 )
 
 // Warning describes the loss for those who export the usage.
@@ -73,6 +74,9 @@ func (l Loss) Warning() string {
 				", so the later ones are missing"
 		}
 		return "the node lost usage around " + at + ", because its disk did not store it"
+	case CustomerFull:
+		return "the state file has had no room for more callers of one customer of " + l.LimitID + " since " + at +
+			", so that customer's later ones are missing"
 	case OtherNodes:
 		return "several nodes ran without Redis at " + at + ", and the usage on the other nodes is missing"
 	default:
@@ -134,9 +138,6 @@ func (x *index) addCount(tableName string, count Count) {
 
 	if count.ExpiresAt.After(entry.ExpiresAt) {
 		entry.ExpiresAt = count.ExpiresAt.UTC()
-	}
-	if count.AddsRow {
-		entry.Rows++
 	}
 	x.Tables[tableName] = entry
 }

@@ -9,6 +9,9 @@
 //
 //	{LIMIT:CALLER:PERIOD}:count    TAKEN REFUNDED AT QUOTA CLAIMED PLAN
 //
+// If customers can invent a part of these keys, the table "quota/PERIOD/HASH/rows" has the number of keys of each
+// [Customer], in decimal.
+//
 // The key "index" of the table "quota" has an [index] as JSON. It lists these tables, and is written in the same
 // transaction as their first counts. A release may add fields to the index that others can ignore. Any other change
 // needs a higher version, which earlier releases refuse to open. The key "redis" of the same table exists if
@@ -58,7 +61,6 @@ type Count struct {
 	Key       string
 	Value     string
 	ExpiresAt time.Time // the table is kept at least until then
-	AddsRow   bool      // the key is new, and counts towards [Ledger.Rows]
 }
 
 // Ledger is the part of a state file that has the counts. Only one goroutine at a time may call the methods that change
@@ -126,9 +128,6 @@ func (l *Ledger) Tables() map[Table]time.Time {
 	return tables
 }
 
-// Rows returns how many counts were saved in a table with [Count.AddsRow].
-func (l *Ledger) Rows(table Table) int { return l.index.Load().Tables[table.name()].Rows }
-
 // ID returns a random name for the counts in the ledger. [Ledger.Clear] ends it, and the next count gets a new one.
 func (l *Ledger) ID() string { return l.index.Load().ID }
 
@@ -149,8 +148,9 @@ func (l *Ledger) Losses() []Loss { return slices.Clone(l.index.Load().Losses) }
 // Change is what [Ledger.Save] writes.
 type Change struct {
 	Counts []Count
-	Open   []string // the sorted names of all periods that can get counts before the next change
-	Losses []Loss   // their times are set to Now; known losses are ignored
+	Rows   map[RowGroup]int // the new sizes of the groups to which Counts add rows
+	Open   []string         // the sorted names of all periods that can get counts before the next change
+	Losses []Loss           // their times are set to Now; known losses are ignored
 	Now    time.Time
 }
 
@@ -178,6 +178,8 @@ func (l *Ledger) Save(change Change) error {
 		records = append(records, state.Record{Table: name, Key: count.Key, Value: []byte(count.Value)})
 	}
 
+	records = append(records, next.setRows(change.Rows)...)
+
 	takesOver := l.hasRedisNote && len(change.Open) > 0
 	if takesOver {
 		next.RedisUntil = change.Now.UTC()
@@ -202,7 +204,7 @@ func (l *Ledger) Expire(now time.Time) error {
 		if now.Before(entry.ExpiresAt) {
 			continue
 		}
-		if err := l.file.DropTable(name); err != nil {
+		if err := l.dropTable(name); err != nil {
 			return err
 		}
 		delete(next.Tables, name)
@@ -213,11 +215,19 @@ func (l *Ledger) Expire(now time.Time) error {
 // Clear deletes all counts. The index goes last, so that no table is ever left without its entry.
 func (l *Ledger) Clear() error {
 	for name := range maps.Keys(l.index.Load().Tables) {
-		if err := l.file.DropTable(name); err != nil {
+		if err := l.dropTable(name); err != nil {
 			return err
 		}
 	}
 	return l.write(newIndex(), nil)
+}
+
+// dropTable deletes a table of counts, and the sizes of its groups.
+func (l *Ledger) dropTable(name string) error {
+	if err := l.file.DropTable(name + rowsSuffix); err != nil {
+		return err
+	}
+	return l.file.DropTable(name)
 }
 
 // write stores records together with the next index, if that has changed.

@@ -86,13 +86,14 @@ func newLimit(id, path string, c *config.RateLimit, claims []string) *Limit {
 	}
 	l.except, _ = clientip.ParseNetworks("except", c.Except) // package config has checked it
 
-	l.byIP = l.Limit
-	l.byIP.ID = "ip:" + l.ID
-
 	for _, text := range c.KeyBy {
 		name, _ := reqvalue.ParseName(text) // "global" gives the zero Name
 		l.keys = append(l.keys, key{Name: name, scope: config.KeyBy{text}.Scope(), isSecret: isSecret(name)})
 	}
+	l.CustomerParts = customerParts(l.keys)
+
+	l.byIP = l.Limit
+	l.byIP.ID = "ip:" + l.ID
 
 	if l.Shadow {
 		l.shadowName = strings.Join([]string{l.ID, c.Settings(), c.DescribeByPlan()}, " ")
@@ -102,6 +103,23 @@ func newLimit(id, path string, c *config.RateLimit, claims []string) *Limit {
 	l.errExceeded = l.problem().Because("%w", l.describe())
 	l.compileByPlan(claims)
 	return l
+}
+
+// customerParts returns the value of [limiter.Limit.CustomerParts] for the keys in key_by.
+func customerParts(keys []key) (parts uint64) {
+	hasInventedPart := false
+	for i, k := range keys {
+		if limiter.IsCustomerScope(k.scope) {
+			parts |= 1 << i
+		} else {
+			hasInventedPart = true
+		}
+	}
+
+	if !hasInventedPart {
+		return 0
+	}
+	return parts
 }
 
 // rename sets the name that response headers and logs use for the limit and its copies.
