@@ -84,22 +84,30 @@ func TestCrashLeavesNoWarningOnTheBill(t *testing.T) {
 	shop.expectBill(120, noWarning)
 }
 
-// The only node serves 60 requests without Redis, and is killed before it can report them. No other node can tell of
-// that, so the warning comes from its disk.
-func TestExportWarnsOfACrashInAnOutage(t *testing.T) {
-	t.Parallel()
-	shop := newSeller(t, harness.StartRedis(t))
-	start := func(file string) {
+// startSingleSeller is like [startSeller], with one node. start starts it again, with the same state file.
+func startSingleSeller(t *testing.T) (shop *seller, start func()) {
+	t.Helper()
+	shop = newSeller(t, harness.StartRedis(t))
+	file := filepath.Join(t.TempDir(), "gateway.yaml")
+	writeFile(t, file, shop.config.YAML())
+
+	start = func() {
 		node := harness.StartProgram(t, os.Args[0], file)
 		node.Token = shop.config.Token
 		shop.nodes = []*harness.Node{node}
 	}
 
-	file := filepath.Join(t.TempDir(), "gateway.yaml")
-	writeFile(t, file, shop.config.YAML())
-	start(file)
+	start()
 	shop.serve60Requests()
 	shop.expectBill(60, noWarning)
+	return shop, start
+}
+
+// The only node serves 60 requests without Redis, and is killed before it can report them. No other node can tell of
+// that, so the warning comes from its disk. How many of the requests that has depends on the time of the last save.
+func TestExportWarnsOfACrashInAnOutage(t *testing.T) {
+	t.Parallel()
+	shop, start := startSingleSeller(t)
 
 	shop.cutOffRedis()
 	shop.serve60Requests()
@@ -107,6 +115,33 @@ func TestExportWarnsOfACrashInAnOutage(t *testing.T) {
 	shop.nodes[0].Kill()
 
 	shop.relay.Open()
-	start(file)
-	shop.expectBill(60, notReported)
+	start()
+
+	list := shop.list(shop.nodes[0], "current")
+	expectContains(t, "the warning", list.Warning, notReported)
+	for _, caller := range list.Callers {
+		if caller.Used > 2 {
+			t.Errorf("got %+v, want at most the 2 requests that were served", caller)
+		}
+	}
+}
+
+func TestRestartsInAnOutageLoseNoUsage(t *testing.T) {
+	t.Parallel()
+	shop, start := startSingleSeller(t)
+
+	shop.cutOffRedis()
+	for range 2 {
+		shop.serve60Requests()
+		shop.stop()
+		start()
+	}
+
+	shop.relay.Open()
+	nodetest.WaitForLog(t, shop.nodes[0], "limiter: sent the usage in the state file to redis")
+	shop.expectBill(180, noWarning)
+
+	shop.stop()
+	start()
+	shop.expectBill(180, noWarning)
 }

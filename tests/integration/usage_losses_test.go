@@ -295,8 +295,8 @@ func TestNodesRestoreWhatARestartHasLostUnnoticed(t *testing.T) {
 	shop.expectBill(60, noWarning)
 }
 
-// The nodes serve 60 more requests without Redis, and are replaced before they can report them. The bill has only the
-// first 60, and says so.
+// The nodes serve 60 more requests without Redis, and are replaced by nodes without their state files. The bill has
+// only the first 60, and says so.
 func TestExportWarnsOfADeploymentInAnOutage(t *testing.T) {
 	t.Parallel()
 	shop := startSeller(t, harness.StartRedis(t))
