@@ -370,8 +370,10 @@ func (s *Set) replayPending() error {
 	// A shard that refuses its keys must not hold up the others.
 	var err error
 	for batch := range slices.Chunk(pending, redisclient.ItemsPerSync) {
-		err = cmp.Or(err, s.replayBatch(batch), s.ctx.Err())
-		if s.ctx.Err() != nil || (err != nil && !redisclient.IsReply(err)) {
+		batchErr := cmp.Or(s.replayBatch(batch), s.ctx.Err())
+		err = cmp.Or(err, batchErr)
+
+		if s.ctx.Err() != nil || (batchErr != nil && !redisclient.IsReply(batchErr)) {
 			break
 		}
 	}

@@ -295,6 +295,133 @@ func TestCounterWithACallInProgressIsNotSaved(t *testing.T) {
 	})
 }
 
+// awaitNextSave returns right after the next periodic save, if the node was started a multiple of that interval ago.
+func awaitNextSave() {
+	time.Sleep(saveInterval)
+	synctest.Wait()
+}
+
+func TestFailedCallIsSavedWithoutAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		redis := newRedisInBubbleTime(t)
+		disk := newFakeDisk()
+		node := startLinked(t, redis, disk)
+
+		node.sendWithoutReply(t, strictQuota(), false)
+		awaitNextSave()
+
+		expectExport(t, startLinked(t, redis, disk.afterKill()).Set, strictQuota().Limit, CurrentPeriod, 1, "")
+	})
+}
+
+func TestSameUsageInASecondOutageIsSavedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		redis := newRedisInBubbleTime(t)
+		disk := newFakeDisk()
+		ann := strictQuota()
+		node := startInOutage(t, redis, disk)
+		sendRequests(t, node.Set, 30, ann)
+		awaitNextSave()
+
+		node.regainRedis(t)
+		node.loseRedis()
+		sendRequests(t, node.Set, 30, ann)
+		node.stopCleanly()
+
+		expectExport(t, startLinked(t, redis, disk).Set, ann.Limit, CurrentPeriod, 60, "")
+	})
+}
+
+// A call in the microsecond of the save has the ID of the replay. Its tombstone must not make the replay fail forever.
+func TestReplayEndsDespiteATombstoneWithItsID(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		redis := newRedisInBubbleTime(t)
+		disk := newFakeDisk()
+		ann := strictQuota()
+		node := startInOutage(t, redis, disk)
+		sendRequests(t, node.Set, 30, ann)
+		awaitNextSave()
+		disk = disk.afterKill()
+		failCall(node.Set, startSync(node.Set), errors.New("connection reset"))
+		node.regainRedis(t)
+
+		node = startLinked(t, redis, disk)
+		expectExport(t, node.Set, ann.Limit, CurrentPeriod, 30, "")
+		node.stopCleanly()
+
+		if got := unsentRecords(disk); got != 0 {
+			t.Errorf("the state file still has %d records", got)
+		}
+	})
+}
+
+// A stale replay charges nothing, so a rollback would take a request that was served off the bill.
+func TestStaleReplayRollsNothingBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		redis := newRedisInBubbleTime(t)
+		disk := newFakeDisk()
+		ann := strictQuota()
+		node := startLinked(t, redis, disk)
+		node.sendWithoutReply(t, ann, true)
+		awaitNextSave()
+
+		// A request overtakes the call with the rollback.
+		overtaken := startSync(node.Set)
+		defer failCall(node.Set, overtaken, errors.New("connection reset"))
+		sendRequest(t, node.Set, ann)
+		startLinked(t, redis, disk.afterKill())
+
+		if got := usedInRedis(t, redis, ann); got != 2 {
+			t.Errorf("Redis has %d requests, want 2", got)
+		}
+	})
+}
+
+func TestSavedUsageCountsOnceAgainstWhatIsLeft(t *testing.T) {
+	for _, onRedisDown := range []string{limiter.DownShare, limiter.DownOpen} {
+		synctest.Test(t, func(t *testing.T) {
+			redis := newRedisInBubbleTime(t)
+			disk := newFakeDisk()
+			ann := limiter.Bucket{Key: "ann", Limit: monthly(limiter.Limit{Capacity: 100, OnRedisDown: onRedisDown})}
+			node := startInOutage(t, redis, disk)
+			sendRequests(t, node.Set, 30, ann)
+			node.stopCleanly()
+
+			// The counter is evicted, and comes back when a long request ends.
+			node = startInOutage(t, redis, disk)
+			view := node.view()
+			node.mu.Lock()
+			evicted := node.useLocked(ann, view)
+			node.mu.Unlock()
+			node.Retain(nil)
+			node.mu.Lock()
+			node.currentLocked(evicted)
+			node.mu.Unlock()
+
+			if got := sendRequests(t, node.Set, 100, ann); got != 70 {
+				t.Errorf("on_redis_down: %s admitted %d requests, want 70", onRedisDown, got)
+			}
+		})
+	}
+}
+
+func TestReplayKeepsTheWarningOfDroppedUsage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		redis := newRedisInBubbleTime(t)
+		disk := newFakeDisk()
+		ann := strictQuota()
+		node := startInOutage(t, redis, disk)
+		sendRequests(t, node.Set, 30, ann)
+
+		node.mu.Lock()
+		node.dropped[PeriodAt(ann.Limit, time.Now()).Name] = true // as after maxCountersInOutage callers
+		node.mu.Unlock()
+		node.stopCleanly()
+
+		expectExport(t, startLinked(t, redis, disk).Set, ann.Limit, CurrentPeriod, 30, unsentWarning)
+	})
+}
+
 func TestRefundInAnOutageSurvivesARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		redis := newRedisInBubbleTime(t)
