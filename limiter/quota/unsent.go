@@ -1,15 +1,12 @@
 package quota
 
 import (
-	"cmp"
-	"context"
 	"maps"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/fairmap"
-	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter/quota/ledger"
 )
 
@@ -18,13 +15,8 @@ import (
 // has the receipt of a later call, it ignores the replay: either the earlier process has sent the usage after its last
 // save, or the call was replayed before. So a record can be stale, or be replayed any number of times.
 
-const (
-	// maxUnsentRecords bounds the records of all processes in a file, because each restart in an outage can add more.
-	maxUnsentRecords = 2 * maxCountersInOutage
-	// rollbackTime is how long after a failed call a replay relies on its receipt. It is receipt_seconds in
-	// receipts.lua, less a margin for the clocks.
-	rollbackTime = 50 * time.Minute
-)
+// maxUnsentRecords bounds the records of all processes in a file, because each restart in an outage can add more.
+const maxUnsentRecords = 2 * maxCountersInOutage
 
 // unsentFile is the part of a [Set] that keeps the usage that Redis lacks in the state file.
 type unsentFile struct {
@@ -44,14 +36,6 @@ type unsentFile struct {
 	isReplayed bool                       // Redis has all of earlier, which can be deleted
 	pending    map[string][]replay        // by key, the records of earlier that Redis has not confirmed
 	own        map[string]*ledger.Unsent  // by key, the records of this process; nil if their write may have failed
-}
-
-// replay is one record of an earlier process.
-type replay struct {
-	*ledger.Unsent
-
-	process string
-	key     string
 }
 
 // loadUnsent takes over what earlier processes have left in the state file.
@@ -77,18 +61,6 @@ func (s *Set) loadUnsent(file *ledger.Ledger) {
 		}
 		s.warnOfStopped(name, process, periods)
 	}
-}
-
-// warnOfStopped replaces the warning of a process that has stopped cleanly. The warning of one that has crashed stays,
-// because its last requests were not saved.
-func (s *Set) warnOfStopped(name string, process *ledger.Process, periods map[string]bool) {
-	if process.Stop == nil {
-		return
-	}
-
-	all := slices.AppendSeq(slices.Clone(process.Stop.LostPeriods), maps.Keys(periods))
-	slices.Sort(all)
-	s.losses.tracker.SetUnsentOf(name, slices.Compact(all), s.redisTime(s.now()))
 }
 
 // restoreLocked tells a counter that is new, or was evicted, what the state file has for its key.
@@ -310,153 +282,4 @@ func (s *Set) deleteReplayed() error {
 
 	s.unsent.earlier = nil
 	return nil
-}
-
-// replayUnsent sends what earlier processes have left, and then withdraws their warnings. If that fails, the next call
-// continues.
-func (s *Set) replayUnsent() {
-	if s.unsent == nil {
-		return
-	}
-
-	s.unsent.replaying.Lock()
-	defer s.unsent.replaying.Unlock()
-
-	s.mu.Lock()
-	earlier := s.unsent.earlier
-	isDone := s.unsent.isReplayed || len(earlier) == 0
-	s.mu.Unlock()
-
-	if isDone {
-		return
-	}
-
-	err := s.replayPending()
-	if err == nil {
-		for name, process := range earlier {
-			s.warnOfStopped(name, process, s.unsent.doubtful)
-		}
-		err = s.losses.tracker.Sync(s.ctx)
-	}
-	if err != nil {
-		if !s.unsent.hasWarned {
-			s.log.Warn().Err(err).Msg("limiter: cannot send the usage in the state file to redis yet")
-		}
-		s.unsent.hasWarned = true
-		return
-	}
-
-	s.mu.Lock()
-	s.unsent.isReplayed = true
-	s.mu.Unlock()
-
-	s.log.Info().Msg("limiter: sent the usage in the state file to redis")
-}
-
-// replayPending sends the pending records, and returns the first error.
-func (s *Set) replayPending() error {
-	// The age of a record must be measured on the Redis clock.
-	if err := (watcher{s}).Prepare(s.ctx); err != nil {
-		return err
-	}
-
-	var pending []replay
-	s.mu.Lock()
-	for replays := range fairmap.Yielding(&s.mu, maps.Values(s.unsent.pending)) {
-		pending = append(pending, replays...)
-	}
-	s.mu.Unlock()
-
-	// A shard that refuses its keys must not hold up the others.
-	var err error
-	for batch := range slices.Chunk(pending, redisclient.ItemsPerSync) {
-		batchErr := cmp.Or(s.replayBatch(batch), s.ctx.Err())
-		err = cmp.Or(err, batchErr)
-
-		if s.ctx.Err() != nil || (batchErr != nil && !redisclient.IsReply(batchErr)) {
-			break
-		}
-	}
-	return err
-}
-
-// replayBatch sends records in one write, and returns the first error.
-func (s *Set) replayBatch(batch []replay) (firstErr error) {
-	ctx, cancel := s.redis.WithTimeout(context.Background(), s.redis.SetupTimeout)
-	defer cancel()
-
-	sent := s.now()
-	var replays []replay
-	var scripts []redisclient.Call
-	for _, r := range batch {
-		args, isDoubtful := r.args(s.redisTime(sent))
-		if args.TTL <= 0 {
-			s.finishReplay(r, reply{}) // nobody can list the period any more
-			continue
-		}
-		if isDoubtful {
-			s.unsent.doubtful[r.Period] = true
-		}
-
-		ofEarlierProcess := &counter{key: r.key, receiptsKey: r.key + ":" + r.process}
-		scripts = append(scripts, s.newScript(ctx, []item{{counter: ofEarlierProcess, args: args}}))
-		replays = append(replays, r)
-	}
-	if len(scripts) == 0 {
-		return nil
-	}
-
-	s.redis.Run(ctx, s.script, scripts)
-
-	for i, r := range replays {
-		values, err := s.valuesOf(scripts[i], 1, sent)
-		if err == nil {
-			s.finishReplay(r, s.appendReplies(nil, make([]item, 1), values, sent, nil)[0])
-		}
-		firstErr = cmp.Or(firstErr, err)
-	}
-	return firstErr
-}
-
-// args returns the call that the earlier process would have sent next. isDoubtful is set if its failed calls cannot be
-// rolled back any more. It then leaves out all that they can have charged, so that nothing is billed twice.
-func (r replay) args(now time.Time) (args scriptArgs, isDoubtful bool) {
-	args = scriptArgs{
-		TTL:      int(r.ExpiresAt.Sub(now) / time.Second),
-		Report:   r.Tokens,
-		Taken:    r.Taken,
-		Refunded: r.Refunded,
-		Receipt:  receiptArgs{ID: callID(r.LastCall + 1), IsSaved: true, IsReplay: true},
-	}
-	if r.TermsAt != 0 {
-		args.Terms = termsArgs{Terms: Terms{Plan: r.Plan, Quota: r.Quota, Claimed: r.Claimed}, At: r.TermsAt}
-	}
-
-	if len(r.FailedCalls) > 0 && now.Sub(r.FailedAt) > rollbackTime {
-		args.Report -= min(r.InDoubt, max(r.Tokens, 0))
-		return args, true
-	}
-
-	for _, id := range r.FailedCalls {
-		args.Receipt.RollBack = append(args.Receipt.RollBack, callID(id))
-	}
-	return args, false
-}
-
-// finishReplay records that the totals in a reply include a record.
-func (s *Set) finishReplay(done replay, totals reply) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	pending := s.unsent.pending
-	pending[done.key] = slices.DeleteFunc(pending[done.key], func(r replay) bool { return r == done })
-	if len(pending[done.key]) == 0 {
-		delete(pending, done.key)
-	}
-
-	if c := s.counters.Get([]byte(done.key)); c != nil {
-		c.inherited -= max(done.Tokens, 0)
-		c.taken = max(c.taken, totals.taken)
-		c.refunded = max(c.refunded, totals.refunded)
-	}
 }
