@@ -1,6 +1,7 @@
 package quota
 
 import (
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -51,4 +52,45 @@ func TestCopyFromAnOutageIsNotBilledAfterItsCounterWasEvicted(t *testing.T) {
 		passTime(redis, 2*time.Hour)
 		expectExport(t, startLinked(t, redis, backup).Set, ann.Limit, CurrentPeriod, 31, "")
 	})
+}
+
+func TestTwoCopiesFromAnOutageBillWhatTheNewerOneHas(t *testing.T) {
+	for _, test := range []struct {
+		name          string
+		isNewerFirst  bool
+		hasFailedSync bool // between the two copies
+	}{
+		{name: "the newer copy adds the difference"},
+		{name: "the newer copy adds the difference after a failed sync", hasFailedSync: true},
+		{name: "the older copy adds nothing", isNewerFirst: true},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				redis := newRedisInBubbleTime(t)
+				disk := newFakeDisk()
+				ann := strictQuota()
+				node := startInOutage(t, redis, disk)
+				sendRequests(t, node.Set, 10, ann)
+				awaitNextSave()
+				older := disk.afterKill()
+
+				if test.hasFailedSync {
+					failCall(node.Set, startSync(node.Set), errors.New("connection reset"))
+				}
+				sendRequests(t, node.Set, 20, ann)
+				node.stopCleanly()
+
+				// Each is replayed twice.
+				copies := []*fakeDisk{older, disk, older, disk}
+				if test.isNewerFirst {
+					copies = []*fakeDisk{disk, older, disk, older}
+				}
+				for _, copied := range copies {
+					startLinked(t, redis, copied.afterKill()).stopCleanly()
+				}
+
+				expectExport(t, startLinked(t, redis, newFakeDisk()).Set, ann.Limit, CurrentPeriod, 30, "")
+			})
+		})
+	}
 }

@@ -204,18 +204,15 @@ func (s *Set) collectUnsent(includesDirty bool) (changes map[string]*ledger.Unse
 			// The old record stays valid, because it is ignored if that call runs.
 			leftOut[c.period.Name] = true
 
-		default:
-			usage := s.recordOfLocked(c)
-			if !isSameRecord(usage, own[key]) {
-				changes[key] = usage
-				own[key] = nil
-			}
+		case !isUpToDate(own[key], c):
+			changes[key] = s.recordOfLocked(c)
+			own[key] = nil
 		}
 	}
 	return changes, leftOut
 }
 
-// recordOfLocked returns the record of a counter that has no call in progress.
+// recordOfLocked returns a new record of a counter that has no call in progress.
 func (s *Set) recordOfLocked(c *counter) *ledger.Unsent {
 	request := c.lastRequest
 	usage := &ledger.Unsent{
@@ -243,10 +240,10 @@ func (s *Set) recordOfLocked(c *counter) *ledger.Unsent {
 	return usage
 }
 
-// isSameRecord reports whether a saved record, which can be nil, needs no update. Other terms alone are not worth a
+// isUpToDate reports whether a saved record, which can be nil, needs no update. Other terms alone are not worth a
 // write, because anybody can cause requests that are rejected.
-func isSameRecord(current, saved *ledger.Unsent) bool {
-	return saved != nil && current.Tokens == saved.Tokens && current.LastCall == saved.LastCall
+func isUpToDate(saved *ledger.Unsent, c *counter) bool {
+	return saved != nil && saved.Tokens == c.unreported && callID(saved.LastCall) == c.receipts.last
 }
 
 // deleteReplayed deletes the records of the earlier processes, if Redis has them all.

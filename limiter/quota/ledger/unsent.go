@@ -28,7 +28,8 @@ type Unsent struct {
 	Taken    int `json:"taken,omitzero"`
 	Refunded int `json:"refunded,omitzero"`
 
-	// LastCall is the ID of the last call that the process had begun for this count. A later call has carried Tokens.
+	// LastCall is at least the ID of the last call that the process had begun for this count. Its later calls and its
+	// later records have higher IDs.
 	LastCall int64 `json:"last_call"`
 	// FailedCalls are the IDs of the calls that Redis may have run. The first one began at FailedAt, and together they
 	// have charged at most InDoubt.
