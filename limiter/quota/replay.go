@@ -146,8 +146,8 @@ func (s *Set) replayBatch(batch []replay) (firstErr error) {
 	return firstErr
 }
 
-// args returns the call that the earlier process would have sent next. isDoubtful is set if its failed calls cannot be
-// rolled back any more. It then leaves out all that they can have charged, so that nothing is billed twice.
+// args returns the call that the earlier process would have sent next. isDoubtful is set if some failed calls cannot
+// be rolled back any more. It then leaves out all that they can have charged, so that nothing is billed twice.
 func (r replay) args(now time.Time) (args scriptArgs, isDoubtful bool) {
 	args = scriptArgs{
 		TTL:      int(r.ExpiresAt.Sub(now) / time.Second),
@@ -160,15 +160,20 @@ func (r replay) args(now time.Time) (args scriptArgs, isDoubtful bool) {
 		args.Terms = termsArgs{Terms: Terms{Plan: r.Plan, Quota: r.Quota, Claimed: r.Claimed}, At: r.TermsAt}
 	}
 
-	if len(r.FailedCalls) > 0 && now.Sub(r.FailedAt) > rollbackTime {
-		args.Report -= min(r.InDoubt, max(r.Tokens, 0))
-		return args, true
+	isLate := now.Sub(r.FailedAt) > rollbackTime
+	for _, id := range r.FailedCalls {
+		isLongLived := r.SavedFrom != 0 && id >= r.SavedFrom
+		if isLate && !isLongLived {
+			isDoubtful = true
+		} else {
+			args.Receipt.RollBack = append(args.Receipt.RollBack, callID(id))
+		}
 	}
 
-	for _, id := range r.FailedCalls {
-		args.Receipt.RollBack = append(args.Receipt.RollBack, callID(id))
+	if isDoubtful {
+		args.Report -= min(r.InDoubt-r.SavedInDoubt, max(r.Tokens, 0))
 	}
-	return args, false
+	return args, isDoubtful
 }
 
 // finishReplay records that the totals in a reply include a record.

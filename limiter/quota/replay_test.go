@@ -75,6 +75,7 @@ func TestTwoCopiesFromAnOutageBillWhatTheNewerOneHas(t *testing.T) {
 				older := disk.afterKill()
 
 				if test.hasFailedSync {
+					time.Sleep(time.Millisecond) // otherwise the sync has the ID of the older copy's replay
 					failCall(node.Set, startSync(node.Set), errors.New("connection reset"))
 				}
 				sendRequests(t, node.Set, 20, ann)
@@ -90,6 +91,53 @@ func TestTwoCopiesFromAnOutageBillWhatTheNewerOneHas(t *testing.T) {
 				}
 
 				expectExport(t, startLinked(t, redis, newFakeDisk()).Set, ann.Limit, CurrentPeriod, 30, "")
+			})
+		})
+	}
+}
+
+// A sync carries the whole outage, so leaving out what it may have charged would drop all of it.
+func TestLateReplayRollsBackASyncThatFailedAfterASave(t *testing.T) {
+	for _, test := range []struct {
+		name           string
+		hasSyncRun     bool
+		hasUnsavedCall bool // a call has failed before the first save, and has not run
+
+		wantWarning string
+	}{
+		{name: "a sync that has run is billed once", hasSyncRun: true},
+		{name: "a sync that has not run is billed"},
+		{name: "only the earlier call is left out", hasUnsavedCall: true, wantWarning: unsentWarning},
+		{
+			name:           "only the earlier call is left out of a sync that has run",
+			hasSyncRun:     true,
+			hasUnsavedCall: true,
+			wantWarning:    unsentWarning,
+		},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				redis := newRedisInBubbleTime(t)
+				disk := newFakeDisk()
+				ann := strictQuota()
+				node := startLinked(t, redis, disk)
+				if test.hasUnsavedCall {
+					node.sendWithoutReply(t, ann, false)
+				}
+				beginOutage(node.Set)
+				sendRequests(t, node.Set, 30, ann)
+				awaitNextSave()
+
+				sync := startSync(node.Set)
+				if test.hasSyncRun {
+					runInRedis(t, node.Set, sync)
+				}
+				failCall(node.Set, sync, errors.New("i/o timeout"))
+				node.loseRedis()
+				node.stopCleanly()
+
+				passTime(redis, 2*time.Hour)
+				expectExport(t, startLinked(t, redis, disk).Set, ann.Limit, CurrentPeriod, 30, test.wantWarning)
 			})
 		})
 	}

@@ -236,6 +236,8 @@ func (s *Set) recordOfLocked(c *counter) *ledger.Unsent {
 	}
 	if len(c.receipts.needed) > 0 {
 		usage.FailedAt = s.redisTime(c.receipts.needed[0].began()).UTC()
+		usage.SavedFrom = int64(c.receipts.savedFrom)
+		usage.SavedInDoubt = c.receipts.savedInDoubt
 	}
 	return usage
 }

@@ -257,10 +257,9 @@ func TestCallWithoutAReplyIsNeverBilledTwiceAfterARestart(t *testing.T) {
 				ann := strictQuota()
 				node := startLinked(t, redis, disk)
 
-				// This doubt is resolved by the next sync.
+				// This doubt is resolved before a save, which would make the next receipt long-lived.
 				node.sendWithoutReply(t, ann, true)
-				time.Sleep(2 * time.Second)
-				synctest.Wait()
+				node.syncer.Sync(t.Context())
 
 				node.sendWithoutReply(t, ann, test.hasRun)
 				node.loseRedis()

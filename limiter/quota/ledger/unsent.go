@@ -37,6 +37,11 @@ type Unsent struct {
 	FailedAt    time.Time `json:"failed_at,omitzero"`
 	InDoubt     int       `json:"in_doubt,omitzero"`
 
+	// Unless SavedFrom is 0, Redis keeps the receipts of the failed calls from this ID on as long as the count.
+	// SavedInDoubt is their part of InDoubt.
+	SavedFrom    int64 `json:"saved_from,omitzero"`
+	SavedInDoubt int   `json:"saved_in_doubt,omitzero"`
+
 	// These are the terms of the last request, which was checked at TermsAt, in Unix microseconds.
 	Plan    string `json:"plan,omitempty"`
 	Quota   int    `json:"quota,omitzero"`
