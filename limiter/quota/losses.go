@@ -58,7 +58,7 @@ func (s *Set) watchLosses() {
 		s.recordUnsent()
 
 		if s.health.IsAvailable() {
-			s.replayUnsent()
+			s.replayUnsent(false)
 			if err := s.losses.tracker.Sync(s.ctx); err != nil {
 				// The next round tries again. The breaker reports an outage, and a listing fails with this error.
 				s.log.Debug().Err(err).Msg("limiter: cannot store the record of lost usage")

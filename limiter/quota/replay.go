@@ -18,6 +18,8 @@ const (
 	// rollbackTime is how long after a failed call a replay relies on its receipt. It is receipt_seconds in
 	// receipts.lua, less a margin for the clocks.
 	rollbackTime = 50 * time.Minute
+	// maxReplayBackoff bounds the pause after a failed replay, which doubles each time.
+	maxReplayBackoff = time.Minute
 )
 
 // replay is one record of an earlier process.
@@ -41,8 +43,8 @@ func (s *Set) warnOfStopped(name string, process *ledger.Process, periods map[st
 }
 
 // replayUnsent sends what earlier processes have left, and then withdraws their warnings. If that fails, the next call
-// continues.
-func (s *Set) replayUnsent() {
+// after a backoff continues. The end of an outage also ends the backoff.
+func (s *Set) replayUnsent(hasRecovered bool) {
 	if s.unsent == nil {
 		return
 	}
@@ -55,7 +57,8 @@ func (s *Set) replayUnsent() {
 	isDone := s.unsent.isReplayed || len(earlier) == 0
 	s.mu.Unlock()
 
-	if isDone {
+	isBackingOff := s.now() < s.unsent.retryAt && !hasRecovered
+	if isDone || isBackingOff {
 		return
 	}
 
@@ -67,10 +70,11 @@ func (s *Set) replayUnsent() {
 		err = s.losses.tracker.Sync(s.ctx)
 	}
 	if err != nil {
-		if !s.unsent.hasWarned {
+		if s.unsent.backoff == 0 {
 			s.log.Warn().Err(err).Msg("limiter: cannot send the usage in the state file to redis yet")
 		}
-		s.unsent.hasWarned = true
+		s.unsent.backoff = min(max(2*s.unsent.backoff, lossInterval), maxReplayBackoff)
+		s.unsent.retryAt = s.now() + instant(s.unsent.backoff)
 		return
 	}
 

@@ -1,7 +1,9 @@
 package quota
 
 import (
+	"bytes"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -141,4 +143,35 @@ func TestLateReplayRollsBackASyncThatFailedAfterASave(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRefusedReplayBacksOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		redis := newRedisInBubbleTime(t)
+		disk := newFakeDisk()
+		ann := strictQuota()
+		node := startInOutage(t, redis, disk)
+		sendRequests(t, node.Set, 30, ann)
+		node.stopCleanly()
+
+		var replays atomic.Int64
+		link := redis.Link()
+		link.Requests(func(data []byte) ([]byte, bool) {
+			// Invalid JSON makes the script fail.
+			replays.Add(int64(bytes.Count(data, []byte(`"IsReplay":`))))
+			return bytes.ReplaceAll(data, []byte(`"IsReplay":`), []byte(`"IsReplay"!`)), true
+		})
+		successor := startWithLedger(t, nodeOptions(link, 1), disk)
+		successor.TrackLosses()
+		time.Sleep(20 * time.Second)
+
+		want := int64(5) // after 0, 1, 3, 7 and 15 s
+		if got := replays.Load(); got != want {
+			t.Errorf("got %d replays, want %d", got, want)
+		}
+
+		link.Requests(nil)
+		time.Sleep(20 * time.Second)
+		expectExport(t, successor.Set, ann.Limit, CurrentPeriod, 30, "")
+	})
 }

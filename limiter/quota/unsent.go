@@ -29,7 +29,8 @@ type unsentFile struct {
 
 	replaying sync.Mutex      // is held during a replay, and guards the fields below
 	doubtful  map[string]bool // the periods in which a replay may have left the bill wrong
-	hasWarned bool            // a failed replay was logged
+	backoff   time.Duration   // the pause after the last failed replay, or 0
+	retryAt   instant         // the end of that pause
 
 	// The store's lock guards these.
 	earlier    map[string]*ledger.Process // by name, the earlier processes in the file; their values never change
