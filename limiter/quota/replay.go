@@ -121,13 +121,10 @@ func (s *Set) replayBatch(batch []replay) (firstErr error) {
 	var replays []replay
 	var scripts []redisclient.Call
 	for _, r := range batch {
-		args, isDoubtful := r.args(s.redisTime(sent))
+		args := r.args(s.redisTime(sent))
 		if args.TTL <= 0 {
 			s.finishReplay(r, reply{}) // nobody can list the period any more
 			continue
-		}
-		if isDoubtful {
-			s.unsent.doubtful[r.Period] = true
 		}
 
 		ofEarlierProcess := &counter{key: r.key, receiptsKey: r.key + ":" + r.process}
@@ -142,18 +139,25 @@ func (s *Set) replayBatch(batch []replay) (firstErr error) {
 
 	for i, r := range replays {
 		values, err := s.valuesOf(scripts[i], 1, sent)
-		if err == nil {
-			s.finishReplay(r, s.appendReplies(nil, make([]item, 1), values, sent, nil)[0])
+		if err != nil {
+			firstErr = cmp.Or(firstErr, err)
+			continue
 		}
-		firstErr = cmp.Or(firstErr, err)
+
+		// Only Redis knows whether this replay counts, or an earlier one.
+		result := s.appendReplies(nil, make([]item, 1), values, sent, nil)[0]
+		if !result.fits {
+			s.unsent.doubtful[r.Period] = true
+		}
+		s.finishReplay(r, result)
 	}
 	return firstErr
 }
 
-// args returns the call that the earlier process would have sent next. isDoubtful is set if some failed calls cannot
-// be rolled back any more. It then leaves out all that they can have charged, so that nothing is billed twice.
-func (r replay) args(now time.Time) (args scriptArgs, isDoubtful bool) {
-	args = scriptArgs{
+// args returns the call that the earlier process would have sent next. If some failed calls cannot be rolled back any
+// more, it leaves out all that they can have charged, so that nothing is billed twice.
+func (r replay) args(now time.Time) scriptArgs {
+	args := scriptArgs{
 		TTL:      int(r.ExpiresAt.Sub(now) / time.Second),
 		Report:   r.Tokens,
 		Taken:    r.Taken,
@@ -168,16 +172,16 @@ func (r replay) args(now time.Time) (args scriptArgs, isDoubtful bool) {
 	for _, id := range r.FailedCalls {
 		isLongLived := r.SavedFrom != 0 && id >= r.SavedFrom
 		if isLate && !isLongLived {
-			isDoubtful = true
+			args.Receipt.IsPartial = true
 		} else {
 			args.Receipt.RollBack = append(args.Receipt.RollBack, callID(id))
 		}
 	}
 
-	if isDoubtful {
+	if args.Receipt.IsPartial {
 		args.Report -= min(r.InDoubt-r.SavedInDoubt, max(r.Tokens, 0))
 	}
-	return args, isDoubtful
+	return args
 }
 
 // finishReplay records that the totals in a reply include a record.

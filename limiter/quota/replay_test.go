@@ -175,3 +175,38 @@ func TestRefusedReplayBacksOff(t *testing.T) {
 		expectExport(t, successor.Set, ann.Limit, CurrentPeriod, 30, "")
 	})
 }
+
+// The node that has replayed a record first may have withdrawn its warning, or may have had to keep it.
+func TestSecondReplayWarnsOnlyIfTheFirstHasLeftUsageOut(t *testing.T) {
+	for _, test := range []struct {
+		name     string
+		downtime time.Duration // before the first replay
+
+		wantBilled  int // of 31 requests
+		wantWarning string
+	}{
+		{name: "the first replay was complete", wantBilled: 31},
+		{name: "the first replay was partial", downtime: 2 * time.Hour, wantBilled: 30, wantWarning: unsentWarning},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				redis := newRedisInBubbleTime(t)
+				disk := newFakeDisk()
+				ann := strictQuota()
+				node := startLinked(t, redis, disk)
+				node.sendWithoutReply(t, ann, false)
+				node.loseRedis()
+				sendRequests(t, node.Set, 30, ann)
+				node.stopCleanly()
+
+				time.Sleep(test.downtime)
+				startLinked(t, redis, disk.afterKill()).stopCleanly()
+				time.Sleep(2 * time.Hour)
+				redis.FastForward(2 * time.Hour)
+				node = startLinked(t, redis, disk)
+
+				expectExport(t, node.Set, ann.Limit, CurrentPeriod, test.wantBilled, test.wantWarning)
+			})
+		})
+	}
+}
