@@ -24,6 +24,7 @@ type fakeDisk struct {
 	written int          // how many records were written, and tables dropped
 	onRead  func() error // can fail or block a read
 	onWrite func() error // can fail or block a write
+	spares  []*fakeDisk  // the unused files on the same volume
 }
 
 func newFakeDisk() *fakeDisk {
@@ -158,6 +159,11 @@ func startWithLedger(t *testing.T, options Options, disk *fakeDisk, quotas ...*l
 	var err error
 	if options.Ledger, err = ledger.Open(disk, time.Now()); err != nil {
 		t.Fatal(err)
+	}
+	for _, spare := range disk.spares {
+		if err := options.Ledger.AddSpare(spare); err != nil {
+			t.Fatal(err)
+		}
 	}
 
 	node := diskNode{Set: New(options)}

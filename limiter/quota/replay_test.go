@@ -210,3 +210,92 @@ func TestSecondReplayWarnsOnlyIfTheFirstHasLeftUsageOut(t *testing.T) {
 		})
 	}
 }
+
+func TestSpareIsBilledOnceAndStopsWarning(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		redis := newRedisInBubbleTime(t)
+		disk := newFakeDisk()
+		spare := newFakeDisk()
+		ann := strictQuota()
+		for _, file := range []*fakeDisk{disk, spare} {
+			node := startInOutage(t, redis, file)
+			sendRequests(t, node.Set, 20, ann)
+			node.stopCleanly()
+		}
+
+		// Only one node returns.
+		disk.spares = []*fakeDisk{spare}
+		node := startLinked(t, redis, disk)
+		expectExport(t, node.Set, ann.Limit, CurrentPeriod, 40, "")
+		node.stopCleanly()
+
+		// It does not warn of the spare again, even if it restarts without Redis.
+		passTime(redis, 48*time.Hour)
+		node = startInOutage(t, redis, disk)
+		if got := node.Losses().Warnings("2000-01", time.Now()); len(got) != 0 {
+			t.Errorf("got the warnings %q after a restart, want none", got)
+		}
+		node.stopCleanly()
+
+		// A scale-up takes the spare as its own file.
+		expectExport(t, startLinked(t, redis, spare).Set, ann.Limit, CurrentPeriod, 40, "")
+	})
+}
+
+func TestSpareOfACrashedNodeKeepsItsWarning(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		redis := newRedisInBubbleTime(t)
+		spare := newFakeDisk()
+		spare.tables["losses"] = map[string][]byte{
+			"unsent": []byte(`{"unsent": {"ABCDEFGHIJKL": {"periods": ["2000-01"], "at": "2000-01-01T00:00:00Z"}}}`),
+		}
+		disk := newFakeDisk()
+		disk.spares = []*fakeDisk{spare}
+
+		for range 2 {
+			node := startLinked(t, redis, disk)
+			expectExport(t, node.Set, strictQuota().Limit, CurrentPeriod, 0, "around 2000-01-01T00:00:00Z")
+			node.stopCleanly()
+			passTime(redis, 48*time.Hour)
+		}
+	})
+}
+
+func TestSpareThatIsANewerCopyIsBilled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		redis := newRedisInBubbleTime(t)
+		newer := newFakeDisk()
+		ann := strictQuota()
+		node := startInOutage(t, redis, newer)
+		sendRequests(t, node.Set, 10, ann)
+		awaitNextSave()
+		older := newer.afterKill()
+		sendRequests(t, node.Set, 20, ann)
+		node.stopCleanly()
+
+		disk := newFakeDisk()
+		disk.spares = []*fakeDisk{older}
+		startLinked(t, redis, disk).stopCleanly()
+		disk.spares = []*fakeDisk{older, newer}
+
+		expectExport(t, startLinked(t, redis, disk).Set, ann.Limit, CurrentPeriod, 30, "")
+	})
+}
+
+func TestNewerOfTheFileAndASpareIsBilled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		redis := newRedisInBubbleTime(t)
+		newer := newFakeDisk()
+		ann := strictQuota()
+		node := startInOutage(t, redis, newer)
+		sendRequests(t, node.Set, 10, ann)
+		awaitNextSave()
+		older := newer.afterKill()
+		sendRequests(t, node.Set, 20, ann)
+		node.stopCleanly()
+
+		older.spares = []*fakeDisk{newer}
+
+		expectExport(t, startLinked(t, redis, older).Set, ann.Limit, CurrentPeriod, 30, "")
+	})
+}

@@ -33,13 +33,13 @@ type unsentFile struct {
 	retryAt   instant         // the end of that pause
 
 	// The store's lock guards these.
-	earlier    map[string]*ledger.Process // by name, the earlier processes in the file; their values never change
+	earlier    map[string]*ledger.Process // by name, the earlier processes; their values never change
 	isReplayed bool                       // Redis has all of earlier, which can be deleted
 	pending    map[string][]replay        // by key, the records of earlier that Redis has not confirmed
 	own        map[string]*ledger.Unsent  // by key, the records of this process; nil if their write may have failed
 }
 
-// loadUnsent takes over what earlier processes have left in the state file.
+// loadUnsent takes over what earlier processes have left in the state file and in its spares.
 func (s *Set) loadUnsent(file *ledger.Ledger) {
 	stopping := make(chan struct{})
 	s.unsent = &unsentFile{
@@ -60,6 +60,7 @@ func (s *Set) loadUnsent(file *ledger.Ledger) {
 			s.unsent.pending[key] = append(s.unsent.pending[key], replay{Unsent: usage, process: name, key: key})
 			periods[usage.Period] = true
 		}
+		s.losses.tracker.Restore(name, process.Announcement)
 		s.warnOfStopped(name, process, periods)
 	}
 }
@@ -175,7 +176,9 @@ func (s *Set) collectUnsent(includesDirty bool) (changes map[string]*ledger.Unse
 
 	room := s.unsent.maxRecords
 	for _, process := range s.unsent.earlier {
-		room -= len(process.Unsent)
+		if !process.IsSpare {
+			room -= len(process.Unsent)
+		}
 	}
 
 	candidates := slices.Collect(fairmap.Yielding(&s.mu, maps.Keys(s.failing)))
@@ -249,18 +252,27 @@ func isUpToDate(saved *ledger.Unsent, c *counter) bool {
 	return saved != nil && saved.Tokens == c.unreported && callID(saved.LastCall) == c.receipts.last
 }
 
-// deleteReplayed deletes the records of the earlier processes, if Redis has them all.
+// deleteReplayed deletes the records of the earlier processes, if Redis has them all. The records in spare files
+// are noted as replayed instead.
 func (s *Set) deleteReplayed() error {
 	s.mu.Lock()
 	isReplayed := s.unsent.isReplayed
 	earlier := s.unsent.earlier
 	s.mu.Unlock()
 
-	if !isReplayed {
+	if !isReplayed || earlier == nil {
 		return nil
 	}
 
+	if err := s.unsent.ledger.NoteSparesReplayed(); err != nil {
+		return err
+	}
+
 	for name, process := range earlier {
+		if process.IsSpare {
+			continue
+		}
+
 		// The stop goes first. Without all its records, the next process would withdraw the warning of a doubtful one.
 		if err := s.unsent.ledger.SaveStop(name, nil); err != nil {
 			return err

@@ -72,6 +72,7 @@ type Ledger struct {
 	hasRedisNote bool
 
 	unsent map[string]*Process // see [Ledger.TakeUnsent]
+	spares []string            // the fingerprints of the processes in spare files
 
 	// index is replaced after it was written, and never modified.
 	index atomic.Pointer[index]

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/state"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota/losses"
 )
 
 // unsentTable has what processes with a Redis could not send to it. Its values are JSON:
@@ -58,6 +59,9 @@ type Stop struct {
 type Process struct {
 	Unsent map[string]*Unsent // by the key of the count
 	Stop   *Stop              // nil after a crash
+
+	IsSpare      bool                // only spare files have the process, so its records cannot be deleted
+	Announcement losses.Announcement // its warning in a spare file, if there is one
 }
 
 // readUnsent returns the processes in a file by their names.
@@ -83,7 +87,8 @@ func readUnsent(file File) (map[string]*Process, error) {
 	return processes, nil
 }
 
-// TakeUnsent returns what [Open] has found of earlier processes, by their names. Call it at most once.
+// TakeUnsent returns what [Open] and [Ledger.AddSpare] have found of earlier processes, by their names. Call it at most
+// once.
 func (l *Ledger) TakeUnsent() map[string]*Process {
 	processes := l.unsent
 	l.unsent = nil

@@ -50,6 +50,35 @@ type Saver struct {
 	stopped chan struct{} // is closed after the last save
 }
 
+// Announcement is a process's warning of unsent usage, as a state file has it.
+type Announcement struct{ entry unsent }
+
+// ReadAnnouncements returns the announcements in a state file, by process. get reads a value of that file.
+func ReadAnnouncements(get func(table, key string) ([]byte, error)) (map[string]Announcement, error) {
+	saved, err := get(fileTable, fileKey)
+	if err != nil || saved == nil {
+		return nil, err
+	}
+	found, err := decodeRecord(saved)
+	if err != nil {
+		return nil, err
+	}
+
+	announcements := map[string]Announcement{}
+	for process, entry := range found.Unsent {
+		announcements[process] = Announcement{entry: entry}
+	}
+	return announcements, nil
+}
+
+// Restore adds an announcement, unless the tracker has a later one of that process. The zero value adds nothing.
+func (t *Tracker) Restore(process string, announcement Announcement) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	t.record.merge(record{Unsent: map[string]unsent{process: announcement.entry}})
+}
+
 // StartSaver adds what earlier processes have left in the file to the tracker. The caller must call [Saver.Notify]
 // whenever the tracker broadcasts, and [Saver.Close] after its last change.
 func StartSaver(tracker *Tracker, file File, log zerolog.Logger) (*Saver, error) {
