@@ -28,6 +28,16 @@ type replay struct {
 
 	process string
 	key     string
+	isSpare bool
+}
+
+// inherited returns how much of this node's share the record has used. A spare has used the share of another node,
+// which may have taken that file since.
+func (r replay) inherited() int {
+	if r.isSpare {
+		return 0
+	}
+	return max(r.Tokens, 0)
 }
 
 // warnOfStopped replaces the warning of a process that has stopped cleanly. The warning of one that has crashed stays,
@@ -196,7 +206,7 @@ func (s *Set) finishReplay(done replay, totals reply) {
 	}
 
 	if c := s.counters.Get([]byte(done.key)); c != nil {
-		c.inherited -= max(done.Tokens, 0)
+		c.inherited -= done.inherited()
 		c.taken = max(c.taken, totals.taken)
 		c.refunded = max(c.refunded, totals.refunded)
 	}

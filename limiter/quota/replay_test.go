@@ -242,6 +242,29 @@ func TestSpareIsBilledOnceAndStopsWarning(t *testing.T) {
 	})
 }
 
+// When all nodes restart together, each can read as a spare the file that another one takes a moment later.
+func TestSpareTakesNothingFromTheShare(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		redis := newRedisInBubbleTime(t)
+		disk := newFakeDisk()
+		spare := newFakeDisk()
+		ann := strictQuota()
+		for _, file := range []*fakeDisk{disk, spare} {
+			node := startInOutage(t, redis, file)
+			sendRequests(t, node.Set, 20, ann)
+			node.stopCleanly()
+		}
+
+		disk.spares = []*fakeDisk{spare}
+		node := startInOutage(t, redis, disk)
+
+		want := 80 // a share of 100, less the 20 in its own file
+		if got := sendRequests(t, node.Set, 100, ann); got != want {
+			t.Errorf("the node admitted %d requests, want %d", got, want)
+		}
+	})
+}
+
 func TestSpareOfACrashedNodeKeepsItsWarning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		redis := newRedisInBubbleTime(t)

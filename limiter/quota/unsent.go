@@ -57,7 +57,8 @@ func (s *Set) loadUnsent(file *ledger.Ledger) {
 	for name, process := range s.unsent.earlier {
 		periods := map[string]bool{}
 		for key, usage := range process.Unsent {
-			s.unsent.pending[key] = append(s.unsent.pending[key], replay{Unsent: usage, process: name, key: key})
+			record := replay{Unsent: usage, process: name, key: key, isSpare: process.IsSpare}
+			s.unsent.pending[key] = append(s.unsent.pending[key], record)
 			periods[usage.Period] = true
 		}
 		s.losses.tracker.Restore(name, process.Announcement)
@@ -73,7 +74,7 @@ func (u *unsentFile) restoreLocked(c *counter) {
 
 	c.inherited = 0
 	for _, r := range u.pending[c.key] {
-		c.inherited += max(r.Tokens, 0)
+		c.inherited += r.inherited()
 		c.taken = max(c.taken, r.Taken)
 		c.refunded = max(c.refunded, r.Refunded)
 	}
