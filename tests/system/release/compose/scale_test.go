@@ -14,9 +14,18 @@ import (
 func (s *stack) testScaleCommand(t *testing.T) {
 	scaleUp := documented(t, composeGuide, "docker compose scale gateway=5")
 	scaleDown := strings.Replace(scaleUp, "=5", "=3", 1)
+
+	// Ask a gateway that stays. nginx can drop a connection to the admin port while the addresses change, because a
+	// stopping gateway only takes its data port out of the rotation.
+	clusterURL := "http://" + s.address(s.containers("gateway")[0]) + ":9901/cluster"
 	waitForMembers := func(want int) {
-		testutil.Eventually(t, "the cluster has all gateways", func() bool { return len(s.cluster(t).Members) == want })
+		testutil.Eventually(t, "the cluster has all gateways", func() bool {
+			var cluster harness.Cluster
+			harness.Request(t, "GET", clusterURL, "", "Authorization", "Bearer "+adminToken).JSON(t, &cluster)
+			return len(cluster.Members) == want
+		})
 	}
+
 	load := harness.Load{
 		Method:         http.MethodPost,
 		URLs:           []string{s.URL + "/api/users/x"},
