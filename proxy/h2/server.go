@@ -98,6 +98,7 @@ func (s *Server) ServeConn(nc net.Conn, client netip.Addr) error {
 func (s *Server) work(stream *Stream) {
 	idle := time.NewTimer(workerIdleTime)
 	for {
+		stream.awaitEmptyBody()
 		stream.run()
 
 		select {

@@ -53,6 +53,7 @@ type stream struct {
 // receivedBody is the body that a stream receives, with its flow control.
 type receivedBody struct {
 	body         bytes.Buffer // received, and not read yet
+	heldBack     []byte       // the last byte of a request body, until END_STREAM; see holdBackLastByte
 	length       int64        // the Content-Length, or -1 if it is unknown
 	remaining    int64        // bytes of length that are still to come, or -1 if there is no length
 	bodyEnded    bool         // END_STREAM was received
@@ -365,10 +366,10 @@ func (s *stream) receive(f *frame, size int) error {
 		return streamError{s.id, flowControlError}
 	}
 	if s.remaining >= 0 {
-		s.remaining -= int64(len(f.payload))
-		if s.remaining < 0 {
+		if int64(len(f.payload)) > s.remaining {
 			return streamError{s.id, protocolError}
 		}
+		s.remaining -= int64(len(f.payload))
 	}
 
 	// Store the data only after the check above, or a reader could get bytes beyond the Content-Length (see
@@ -379,8 +380,20 @@ func (s *stream) receive(f *frame, size int) error {
 	if f.has(flagEndStream) {
 		return s.endBody()
 	}
+	if s.isResponse && s.remaining == 0 && len(f.payload) > 0 {
+		s.holdBackLastByte()
+	}
 	wake(s.readable)
 	return nil
+}
+
+// holdBackLastByte keeps the end of a request body from its reader until END_STREAM. An upstream acts on a request as
+// soon as it has Content-Length bytes, but more data would still make the request malformed (RFC 9113 section 8.1.1).
+// conn.mu must be held.
+func (s *stream) holdBackLastByte() {
+	last := s.body.Len() - 1
+	s.heldBack = bytes.Clone(s.body.Bytes()[last:])
+	s.body.Truncate(last)
 }
 
 // endBody handles END_STREAM. conn.mu must be held.
@@ -389,6 +402,7 @@ func (s *stream) endBody() error {
 		return streamError{s.id, protocolError}
 	}
 
+	s.body.Write(s.heldBack)
 	s.bodyEnded = true
 	wake(s.readable)
 	return nil
