@@ -78,10 +78,11 @@ func (req *request) assumes(result string) bool {
 
 // authPolicy returns the route's policy for authentication, as changed by the simulated credentials of a dry run.
 func (req *request) authPolicy() auth.Policy {
+	policy := req.snapshot.AuthPolicy(req.route)
 	if req.dryRun != nil {
-		return req.dryRun.auth.Policy(req.route.Access.Auth)
+		return req.dryRun.auth.Policy(policy)
 	}
-	return req.route.Access.Auth
+	return policy
 }
 
 // preview records in [DryRun.Upstreams] the request that the upstream would receive. A dry run calls it instead of

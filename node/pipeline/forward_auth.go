@@ -42,6 +42,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 		Client:   req.proxyClient(),
 		Identity: req.principal.Headers,
 		Remove:   req.credentials.headersToHideFromService(req.route, &req.principal),
+		Verifier: req.snapshot.Verifier,
 		OnStart: func(exchange *proxy.Exchange) error {
 			tracing := req.snapshot.Tracing
 			exchange.RequestID = req.id

@@ -25,7 +25,7 @@ func (req *request) respondWithUsage() error {
 		return problem.Forbidden.Because("%s needs a user", req.route.Setting("respond.usage"))
 	}
 
-	usage, err := req.limits.OwnUsage(req.route.Config.Respond.Usage)
+	usage, err := req.limits.OwnUsage(req.snapshot.Limits, req.route.Config.Respond.Usage)
 	if err != nil {
 		return err
 	}

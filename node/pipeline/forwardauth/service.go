@@ -42,20 +42,14 @@ type Service struct {
 	upstream *proxy.Forwarder
 	path     string
 	query    string // from the URL, including the "?"
-	identify Identify
 	now      func() time.Time
 	answers  *cache // nil if caching is off
 	hang     hangDetector
 }
 
-// Identify returns the user with a name and claims, see [auth.Verifier.Identify].
-type Identify func(user string, claims map[string]string) (auth.Principal, error)
-
 // New returns a service, or an error if its URL is invalid. backends holds the connections to the service and its
 // circuit breaker, and answers holds its cached answers.
-func New(
-	c config.ForwardAuth, backends *proxy.Proxy, answers *Store, identify Identify, now func() time.Time,
-) (*Service, error) {
+func New(c config.ForwardAuth, backends *proxy.Proxy, answers *Store, now func() time.Time) (*Service, error) {
 	address, err := url.Parse(c.URL)
 	if err != nil {
 		return nil, err
@@ -70,7 +64,6 @@ func New(
 		config:   c,
 		upstream: backends.Forwarder("forward_auth", upstream),
 		path:     address.EscapedPath(),
-		identify: identify,
 		now:      now,
 	}
 	if s.path == "" {
@@ -99,6 +92,8 @@ type Question struct {
 	Identity []auth.Header
 	// Remove lists the headers that the service must not receive from the client.
 	Remove []string
+	// Verifier turns the user that the service names into a principal.
+	Verifier *auth.Verifier
 	// OnStart is called before the service is asked. It can add a request ID and a trace. If it returns an error, the
 	// service is not asked. That alone is no failure of the service, or a stale answer could let a revoked user pass.
 	OnStart func(*proxy.Exchange) error
@@ -230,7 +225,7 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 		err = fmt.Errorf("status %d", response.StatusCode())
 	}
 	if err == nil {
-		answer, err := s.parseAnswer(response)
+		answer, err := s.parseAnswer(response, q.Verifier)
 		return answer, answered, err
 	}
 
@@ -299,7 +294,7 @@ func isPass(response *fasthttp.Response) bool {
 }
 
 // parseAnswer turns the service's response into an Answer. It fails if the response names an invalid user.
-func (s *Service) parseAnswer(response *fasthttp.Response) (Answer, error) {
+func (s *Service) parseAnswer(response *fasthttp.Response, verifier *auth.Verifier) (Answer, error) {
 	if !isPass(response) {
 		return Answer{Denial: response}, nil
 	}
@@ -323,7 +318,7 @@ func (s *Service) parseAnswer(response *fasthttp.Response) (Answer, error) {
 		claims[claim] = joinValues(h.PeekAll(name))
 	}
 
-	principal, err := s.identify(user, claims)
+	principal, err := verifier.Identify(user, claims)
 	if err != nil {
 		return Answer{}, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}

@@ -48,8 +48,8 @@ func (n Number) MarshalJSON() ([]byte, error) {
 	return json.Marshal(encoded)
 }
 
-// Allowance is what one limit allows one caller now. Only [Set.resolve] works it out, so the check, the headers, the
-// refusal and the lookups cannot disagree.
+// Allowance is what one limit allows one caller now. Only [common.resolve] works it out, so the check, the headers,
+// the refusal and the lookups cannot disagree.
 type Allowance struct {
 	Bucket   limiter.Bucket // what a request is charged to; its limit has the caller's number, unless that is 0
 	Number   Number
@@ -70,7 +70,7 @@ type holder struct {
 }
 
 // resolve returns what a limit allows a caller.
-func (s *Set) resolve(rule *Limit, h holder) Allowance {
+func (c *common) resolve(rule *Limit, h holder) Allowance {
 	a := Allowance{rule: rule, entry: rule, Number: Number{Source: FromLimit}}
 	limit := rule.counter(h.isAnonymous)
 
@@ -102,8 +102,8 @@ func (s *Set) resolve(rule *Limit, h holder) Allowance {
 	}
 	a.Bucket = limiter.Bucket{Limit: limit, Key: h.key, Cost: h.cost, Plan: h.plan, Claimed: h.claimed}
 
-	if override := s.exceptions.Find(rule.subject(h)); override != nil && override.Unit == rule.unit {
-		a.applyOverride(override, s.byName[rule.ID].maxCost)
+	if override := c.exceptions.Find(rule.subject(h)); override != nil && override.Unit == rule.unit {
+		a.applyOverride(override, rule.first.maxCost)
 	}
 	a.Bucket.IsZero = a.Number.AllowsNothing()
 	return a
@@ -161,7 +161,7 @@ func (r *Reservations) allowance(rule *Limit, plan Plan) Allowance {
 	if isRelayed && rule.Scope == limiter.ScopeGlobal && slices.Contains(plan.limits, rule) {
 		h.key = r.ipKey()
 	}
-	return r.route.set.resolve(rule, h)
+	return r.route.common.resolve(rule, h)
 }
 
 // holder returns the request's caller as a limit sees it.

@@ -31,6 +31,8 @@ type Limit struct {
 	// If this limit is in the byPlan of another, parent is that limit, and plan is its key there.
 	parent *Limit
 	plan   string
+	// first is the limit in [Set.All] that has the same ID. It is usually this limit itself.
+	first *Limit
 
 	keys            []key
 	cost            int               // of one request, in tokens
@@ -299,4 +301,4 @@ func isSecret(name reqvalue.Name) bool {
 }
 
 // ipKey returns the bucket key for the caller's address.
-func (r *Reservations) ipKey() string { return r.route.set.addresses.LimitKey(r.caller.IP) }
+func (r *Reservations) ipKey() string { return r.route.common.addresses.LimitKey(r.caller.IP) }

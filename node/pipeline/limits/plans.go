@@ -14,7 +14,7 @@ import (
 )
 
 // A plan affects a request in two ways. The limits under plans apply to it, on all routes together. And a limit with
-// by_plan has another number for it; see [Set.resolve].
+// by_plan has another number for it; see [common.resolve].
 
 // Plan is the plan of a request. The zero value means that the request has none.
 type Plan struct {
@@ -38,25 +38,25 @@ func (r *planRule) matches(user *auth.Principal, addr netip.Addr) bool {
 }
 
 // planOf selects the plan of a caller. Nothing else does, so all limits and logs see the same plan.
-func (s *Set) planOf(user *auth.Principal, addr netip.Addr) Plan {
-	if len(s.Plans) == 0 {
+func (c *common) planOf(user *auth.Principal, addr netip.Addr) Plan {
+	if len(c.Plans) == 0 {
 		return Plan{}
 	}
 
 	isUser := user.User != ""
-	claim := user.Claim(s.planClaim)
-	if limits, isDeclared := s.Plans[claim]; isDeclared && isUser {
+	claim := user.Claim(c.planClaim)
+	if limits, isDeclared := c.Plans[claim]; isDeclared && isUser {
 		return Plan{Name: claim, From: "claim", limits: limits}
 	}
 
-	for i := range s.planRules {
-		if rule := &s.planRules[i]; rule.matches(user, addr) {
+	for i := range c.planRules {
+		if rule := &c.planRules[i]; rule.matches(user, addr) {
 			return rule.plan
 		}
 	}
 
 	if isUser {
-		return Plan{Name: config.DefaultPlan, From: "default", limits: s.Plans[config.DefaultPlan]}
+		return Plan{Name: config.DefaultPlan, From: "default", limits: c.Plans[config.DefaultPlan]}
 	}
 	return Plan{}
 }
@@ -65,7 +65,7 @@ func (s *Set) planOf(user *auth.Principal, addr netip.Addr) Plan {
 // user. That call is in [Reservations.Reserve], or in the access log if the request ends earlier.
 func (r *Reservations) Plan() Plan {
 	if r.route != nil && !r.isPlanSelected {
-		r.plan = r.route.set.planOf(r.caller.Principal, r.caller.IP)
+		r.plan = r.route.common.planOf(r.caller.Principal, r.caller.IP)
 		r.isPlanSelected = true
 	}
 	return r.plan

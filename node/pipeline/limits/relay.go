@@ -20,7 +20,7 @@ func (r *Reservations) appendPlans(plans []Plan) []Plan {
 	plans = append(plans, r.Plan())
 
 	for _, addr := range r.caller.RelayedFor {
-		plan := r.route.set.planOf(r.caller.Principal, addr)
+		plan := r.route.common.planOf(r.caller.Principal, addr)
 		if !slices.ContainsFunc(plans, func(other Plan) bool { return other.Name == plan.Name }) {
 			plans = append(plans, plan)
 		}

@@ -17,22 +17,30 @@ import (
 
 // Set has the compiled limits of one configuration. It does not change once the routes are added.
 type Set struct {
-	All    []*Limit            // every limit once
-	Global []*Limit            // the limits in global_rate_limit, which hold for all routes together
-	Plans  map[string][]*Limit // by the name of the plan; they also hold for all routes together
-	Claims []string            // the claims that a principal must keep, for bucket keys and plan selection
+	*common
+
+	All    []*Limit // every limit once
+	Global []*Limit // the limits in global_rate_limit, which hold for all routes together
+	Claims []string // the claims that a principal must keep, for bucket keys and plan selection
 
 	// Requirements are the conditions of plan_rules on users. [auth.Options.Requirements] must begin with them.
 	Requirements []auth.Requirement
 
-	ofPlans   []*Limit // the limits of all Plans
-	shadows   []*Limit // all shadow limits, including those with the same ID
+	ofPlans  []*Limit          // the limits of all Plans
+	shadows  []*Limit          // all shadow limits, including those with the same ID
+	byName   map[string]*Limit // the limits in All, by their labels and IDs, and by the IDs of their byIP fallbacks
+	ofRoutes map[string]*Limit // the named limits of routes, by their names
+	names    map[string]bool   // see [config.Config.LimitNames]
+	ids      assignedIDs
+}
+
+// common is the part of a [Set] that all its routes use. A stream keeps its [Route] alive after a reload, so this part
+// must not lead to the limits of other routes.
+type common struct {
+	Plans map[string][]*Limit // by the name of the plan; they hold for all routes together
+
 	planRules []planRule
-	planClaim int               // the index in Claims of the claim that names the plan
-	byName    map[string]*Limit // the limits in All, by their labels and IDs, and by the IDs of their byIP fallbacks
-	ofRoutes  map[string]*Limit // the named limits of routes, by their names
-	names     map[string]bool   // see [config.Config.LimitNames]
-	ids       assignedIDs
+	planClaim int // the index in [Set.Claims] of the claim that names the plan
 	addresses *clientip.Resolver
 	hasRedis  bool
 
@@ -44,8 +52,8 @@ type Route struct {
 	All     []*Limit // the global limits first
 	OfPlans []*Limit // the limits of all plans, or none if the route has plans: off
 
-	set   *Set
-	label string
+	common *common
+	label  string
 
 	// clientKeys are the headers and other client-controlled values that a limit in All or OfPlans uses as a key.
 	// See [Reservations.RemoveRepeatedKeys].
@@ -65,14 +73,12 @@ func NewSet(
 	cfg *config.Config, addresses *clientip.Resolver, overrides *exceptions.List, quotas ...quotaid.Quota,
 ) *Set {
 	s := &Set{
-		Claims:     cfg.LimitClaims(),
-		byName:     map[string]*Limit{},
-		ofRoutes:   map[string]*Limit{},
-		names:      cfg.LimitNames(),
-		ids:        newAssignedIDs(quotas),
-		addresses:  addresses,
-		hasRedis:   cfg.Redis.Enabled(),
-		exceptions: overrides,
+		common:   &common{addresses: addresses, hasRedis: cfg.Redis.Enabled(), exceptions: overrides},
+		Claims:   cfg.LimitClaims(),
+		byName:   map[string]*Limit{},
+		ofRoutes: map[string]*Limit{},
+		names:    cfg.LimitNames(),
+		ids:      newAssignedIDs(quotas),
 	}
 	s.planClaim = slices.Index(s.Claims, config.PlanClaim)
 
@@ -95,7 +101,7 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 	}
 
 	r := &Route{
-		set:           s,
+		common:        s.common,
 		label:         c.Label(),
 		failedAuth:    builtInLimit(failedAuthRPS),
 		errFailedAuth: errFailedAuth,
@@ -198,6 +204,7 @@ func (s *Set) add(l *Limit) {
 	}
 
 	first := s.byName[l.ID]
+	l.first = first
 	first.maxCost = max(first.maxCost, l.cost)
 
 	hasNumberFromPlan := l.dependsOnPlan() && l.isSharedByPlans()

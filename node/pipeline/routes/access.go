@@ -20,10 +20,23 @@ import (
 
 // Access decides who may use a route. The zero value admits everybody.
 type Access struct {
-	Auth        auth.Policy
 	AuthService *forwardauth.Service // is nil if the route has no forward_auth
 	Middleware  *middleware.Chain    // is nil if the route has no middleware
 	addresses   *addressRules        // is nil if all addresses are allowed
+
+	// See [Snapshot.AuthPolicy].
+	authenticates  bool
+	isAuthOptional bool
+	requirement    int
+}
+
+// AuthPolicy returns how one of the snapshot's routes authenticates. The route itself lacks the policy, because its
+// verifier has all API keys.
+func (s *Snapshot) AuthPolicy(r *Route) auth.Policy {
+	if !r.Access.authenticates {
+		return auth.Policy{}
+	}
+	return auth.Policy{Verifier: s.Verifier, Optional: r.Access.isAuthOptional, Require: r.Access.requirement}
 }
 
 // addressRules decide which client addresses may use a route.
@@ -59,7 +72,7 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 		if r.Config.Require != nil || len(r.Config.Issuers) > 0 {
 			required := *cmp.Or(r.Config.Require, &auth.Requirement{})
 			required.Issuers = append(required.Issuers, r.Config.Issuers...) // append keeps nil as nil
-			requirements, r.Access.Auth.Require = auth.InternRequirement(requirements, required)
+			requirements, r.Access.requirement = auth.InternRequirement(requirements, required)
 		}
 	}
 
@@ -92,16 +105,16 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 	addresses := shared[*addressRules]{}
 	var chains []*middleware.Chain
 	for i, r := range s.Routes {
-		r.rules = cfg.RulesOf(i, settings[i])
+		s.rules = append(s.rules, cfg.RulesOf(i, settings[i]))
 
 		if r.Config.Authenticates() {
-			r.Access.Auth.Verifier = s.Verifier
-			r.Access.Auth.Optional = r.Config.AuthOptional
+			r.Access.authenticates = true
+			r.Access.isAuthOptional = r.Config.AuthOptional
 		}
 
 		if service := r.Config.ForwardAuth; service != nil {
 			r.Access.AuthService = services.get(*service, func() (created *forwardauth.Service) {
-				created, err = forwardauth.New(*service, o.Backends, o.AuthAnswers, s.Verifier.Identify, o.Now)
+				created, err = forwardauth.New(*service, o.Backends, o.AuthAnswers, o.Now)
 				return created
 			})
 		}

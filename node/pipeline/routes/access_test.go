@@ -68,18 +68,20 @@ routes:
 				}
 			}
 
+			rules := snapshot.rulesOf(route)
+			otherRules := snapshot.rulesOf(other)
 			areTwins := strings.TrimPrefix(route.Label, "/twin") == strings.TrimPrefix(other.Label, "/twin")
 			expect("equals", route.Access == other.Access, areTwins)
 
 			// Middleware and authorization services can decide by the path, so not even a twin can replace them.
 			decidesAlone := route.Access.Middleware == nil && route.Access.AuthService == nil
-			expect("can replace", route.rules.CanReplace(other.rules), areTwins && decidesAlone)
+			expect("can replace", rules.CanReplace(otherRules), areTwins && decidesAlone)
 
 			// Every route is as strict as an open one, and every route with a login as strict as one with only a login.
 			otherIsOpen := other.Label == "/public" || other.Config.AuthOptional
 			otherOnlyNeedsLogin := strings.HasSuffix(other.Label, "/auth_required")
 			wantAsStrict := areTwins || otherIsOpen || (otherOnlyNeedsLogin && route.Config.AuthRequired)
-			expect("is as strict as", route.rules.IsAsStrictAs(other.rules), wantAsStrict)
+			expect("is as strict as", rules.IsAsStrictAs(otherRules), wantAsStrict)
 		}
 	}
 }

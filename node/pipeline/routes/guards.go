@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
@@ -56,17 +57,17 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 
 		switch {
 		case miss.By == router.ByMethod:
-			if !base.Config.IsWrittenFor(method, pattern, miss) && route.rules.AvoidsGuard(other.rules) {
+			if !base.Config.IsWrittenFor(method, pattern, miss) && s.rulesOf(route).AvoidsGuard(s.rulesOf(other)) {
 				return &GuardedMethodError{Fallback: route, Guard: other}
 			}
 		case allowsAmbiguousPath:
 			return nil // with allow_ambiguous_path, only the method is checked
 		case miss.By == router.ByPathInfo: // the path continues after a file name, as in /admin.php/x
-			if route.rules.AvoidsGuardByPath(other.rules) {
+			if s.rulesOf(route).AvoidsGuardByPath(s.rulesOf(other)) {
 				return router.ErrAmbiguous
 			}
 		case miss.By == router.BySuffix: // as in /admin.json
-			if route.rules.AvoidsGuardByPath(other.rules) {
+			if s.rulesOf(route).AvoidsGuardByPath(s.rulesOf(other)) {
 				return other.errAmbiguousSuffix()
 			}
 		default:
@@ -75,14 +76,15 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 			// matched route must be at least as strict as the other one.
 			isExpected := router.SameLocation(pattern, miss.Pattern) ||
 				(base.hasTwin && !router.HasSecondReading(path))
-			if isExpected && route.rules.IsAsStrictAs(other.rules) {
+			if isExpected && s.rulesOf(route).IsAsStrictAs(s.rulesOf(other)) {
 				return nil
 			}
 
 			// Any other spelling is harmless if both routes have the same rules. The base routes count too, because
 			// their limits and CORS rules apply to their variants. But with "..", a client could reach one resource
 			// through every such route, and use the rate limit of each.
-			avoidsNothing := base.rules.CanReplace(otherBase.rules) && route.rules.CanReplace(other.rules)
+			avoidsNothing := s.rulesOf(base).CanReplace(s.rulesOf(otherBase)) &&
+				s.rulesOf(route).CanReplace(s.rulesOf(other))
 			if avoidsNothing && !router.MayTraverse(path) {
 				return router.ErrSkipRoute
 			}
@@ -100,6 +102,8 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 	}
 	return err
 }
+
+func (s *Snapshot) rulesOf(r *Route) *config.RouteRules { return s.rules[r.index] }
 
 // errAmbiguousPath returns the error for an ambiguous path, with the setting that would allow it.
 func (r *Route) errAmbiguousPath() error {

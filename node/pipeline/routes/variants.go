@@ -13,6 +13,8 @@ import (
 // A variant is a route that differs from its base route by conditions on headers or query parameters. The router only
 // finds the base, which then selects the variant.
 func (s *Snapshot) linkVariants() {
+	s.variants = make([][]*Route, len(s.Routes))
+
 	for i, route := range s.Routes {
 		if !route.Config.IsVariant() {
 			continue
@@ -23,12 +25,12 @@ func (s *Snapshot) linkVariants() {
 		route.CORS = base.CORS
 		route.Limits = s.Limits.AddRoute(route.Config, routeID(route.Config), route.Key, base.Limits)
 
-		base.variants = append(base.variants, route)
+		s.variants[base.index] = append(s.variants[base.index], route)
 		base.readsQuery = base.readsQuery || route.readsQuery
 	}
 
-	for _, base := range s.Routes {
-		slices.SortFunc(base.variants, func(a, b *Route) int {
+	for _, variants := range s.variants {
+		slices.SortFunc(variants, func(a, b *Route) int {
 			// A request with a repeated header can match two equally specific variants. Break the tie by ID, so that
 			// the winner does not depend on the order in the configuration.
 			return cmp.Or(a.conditions.Compare(b.conditions), cmp.Compare(routeID(a.Config), routeID(b.Config)))
@@ -36,14 +38,14 @@ func (s *Snapshot) linkVariants() {
 	}
 }
 
-// selectVariant returns the most specific variant that a request matches, or the route itself.
-func (r *Route) selectVariant(query string, h *fasthttp.RequestHeader) *Route {
-	for _, variant := range r.variants {
+// selectVariant returns the most specific variant that a request matches, or else the base route.
+func (s *Snapshot) selectVariant(base *Route, query string, h *fasthttp.RequestHeader) *Route {
+	for _, variant := range s.variants[base.index] {
 		if variant.MeetsConditions(query, h) {
 			return variant
 		}
 	}
-	return r
+	return base
 }
 
 // MeetsConditions reports whether a request has the headers and query parameters that the route asks for.
