@@ -145,7 +145,9 @@ func (m *Monitor) Eject(ctx context.Context) {
 
 // isOwnFault reports whether a probe may have failed because this node lacks CPU time, file descriptors or ports.
 func (m *Monitor) isOwnFault(err error) bool {
-	if errors.Is(err, errTimeout) {
+	// An overloaded node is slow to accept connections, so the probe can wait for much longer than the node lags. A
+	// load balancer then gives up on the nodes, and closes the probe's connection.
+	if errors.Is(err, errTimeout) || errors.Is(err, errClosed) || errors.Is(err, syscall.ECONNRESET) {
 		return m.options.CPUShortage() > 0
 	}
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.EADDRNOTAVAIL)

@@ -199,6 +199,18 @@ func TestWhatCountsAsAFailure(t *testing.T) {
 			wantGauge:    1,
 		},
 		{
+			name:         "nor does a load balancer that finds no node",
+			dial:         respondWith(""),
+			isShortOfCPU: true,
+			wantGauge:    1,
+		},
+		{
+			name:         "nor does a reset",
+			dial:         failWith(syscall.ECONNRESET),
+			isShortOfCPU: true,
+			wantGauge:    1,
+		},
+		{
 			name:         "a refused connection counts even then",
 			dial:         failWith(syscall.ECONNREFUSED),
 			isShortOfCPU: true,

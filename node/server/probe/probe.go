@@ -33,6 +33,9 @@ const RequestID = "load-balancer-probe"
 // errTimeout is the error of a probe that has run out of time, in whichever step.
 var errTimeout = fmt.Errorf("no response within %s", timeout)
 
+// errClosed is the error of a probe for which a TCP load balancer has found no node.
+var errClosed = errors.New("the connection was closed without a response")
+
 // maxResponseBytes bounds how much of a response header is read, because any server may be listening at the address.
 const maxResponseBytes = 1 << 20
 
@@ -99,7 +102,7 @@ func (t Target) probe(ctx context.Context) error {
 // simplify returns the error of a connection as the status shows it, after the address.
 func simplify(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return errors.New("the connection was closed without a response")
+		return errClosed
 	}
 	if opErr, ok := errors.AsType[*net.OpError](err); ok && opErr.Addr != nil {
 		return opErr.Err // without the addresses, of which the local one differs for each probe
