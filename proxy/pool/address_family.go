@@ -56,7 +56,13 @@ func (p *Pool) checkFamily() {
 		return
 	}
 
-	onlyOthersAccept := !p.canConnect(used) && p.canConnect(others)
+	began := time.Now()
+	mayAccept := p.canConnect(used)
+	if !mayAccept && time.Since(began) >= familyCheckTimeout {
+		mayAccept = p.env.Lag.Explains(familyCheckTimeout)
+	}
+
+	onlyOthersAccept := !mayAccept && p.canConnect(others)
 	if onlyOthersAccept {
 		p.mu.Lock()
 		p.dns.preferIPv6 = !p.dns.preferIPv6

@@ -3,6 +3,7 @@ package pool
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"time"
@@ -21,7 +22,7 @@ const (
 // dnsState is what a pool knows about its host.
 type dnsState struct {
 	addresses []netip.Addr // both IPv4 and IPv6
-	isFailing bool         // the latest update had an error
+	isFailing bool         // the latest update had an error, apart from timeouts that this node's lag explains
 
 	// preferIPv6 selects the address family if the name has both. It starts as false, because servers often do not
 	// listen on the IPv6 addresses of their name. checkFamily switches it.
@@ -37,6 +38,13 @@ func (p *Pool) applyLookup() {
 	hasLostAddresses := len(state.Addrs) < len(p.dns.addresses)
 	p.dns.addresses = state.Addrs
 	p.updateBackendsLocked()
+
+	// While the pool has addresses, nobody needs to hear of a timeout that this node has caused.
+	dnsErr, isDNSError := errors.AsType[*net.DNSError](state.Err)
+	hasTimedOut := isDNSError && dnsErr.IsTimeout
+	if hasTimedOut && len(state.Addrs) > 0 && p.env.Lag.Explains(state.UpdatedAt.Sub(state.StartedAt)) {
+		return
+	}
 
 	// Of several failures in a row, log only the first, and those that remove addresses.
 	if state.Err != nil && (!p.dns.isFailing || hasLostAddresses) {

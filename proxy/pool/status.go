@@ -74,7 +74,7 @@ func (m *Manager) Statuses() []BackendStatus {
 		backends := *p.Backends()
 
 		// If the name does not resolve, the pool itself is listed, beside any backends that it has kept.
-		if lookup := p.lookupState(); lookup.Err != nil {
+		if lookup := p.lookupState(); lookup.Err != nil && p.dns.isFailing {
 			all = append(all, unresolvedStatus(p.Name, lookup))
 		}
 

@@ -82,6 +82,9 @@ func (n *Node) start(options node.Options) *Node {
 		options.Lookup = lookup(nil) // a REDIS_ADDR in the developer's shell must not reach the node
 	}
 	options.Lookup = WithStateBeside(n.File, options.Lookup)
+	if options.Lag == nil {
+		options.Lag = NoLag
+	}
 
 	gateway, err := node.New(options)
 	if err != nil {
@@ -190,3 +193,6 @@ func logFailed(tb testing.TB, program string, log *testutil.Buffer) {
 		tb.Logf("end of the log of %s:\n%s", program, tail)
 	}
 }
+
+// NoLag is a [node.Options.Lag] with which each timeout counts against the upstream, however busy the machine is.
+func NoLag(time.Duration) time.Duration { return 0 }

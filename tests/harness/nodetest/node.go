@@ -62,6 +62,7 @@ func Run(tb testing.TB, config string, log io.Writer) (gateway *node.Node, stop 
 	gateway, err := node.New(node.Options{
 		Path:   path,
 		Log:    log,
+		Lag:    harness.NoLag,
 		Lookup: harness.WithStateBeside(path, func(string) (string, bool) { return "", false }),
 	})
 	if err != nil {

@@ -4,6 +4,7 @@ package operations
 
 import (
 	"context"
+	"net/http"
 	"strings"
 	"sync"
 	"syscall"
@@ -45,6 +46,30 @@ routes:
 	pause(node, 1500*time.Millisecond)
 
 	clients.Wait()
+}
+
+// Package proxy has the details. This test checks that a real process judges its upstreams by its lag.
+func TestPausedNodeDoesNotBlameItsUpstream(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	node := harness.StartProcess(t, harness.Config{Sections: `
+routes:
+  - path: /a
+    upstream: "` + upstream.URL + `"
+    timeout_ms: 1000
+    breaker: {failures: 1, open_ms: 600000}
+`}.YAML())
+	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
+		pause(node, 1200*time.Millisecond)
+		<-r.Context().Done()
+	})
+
+	node.Get("/a").CheckStatus(t, "the request during the pause", 504)
+
+	upstream.Handle(func(http.ResponseWriter, *http.Request) {})
+	if got := node.Get("/a").Status; got == http.StatusServiceUnavailable {
+		t.Errorf("the next request got the status %d, want a closed breaker", got)
+	}
 }
 
 func TestStatusSaysThatANodeIsShortOfCPU(t *testing.T) {
