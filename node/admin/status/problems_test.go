@@ -328,6 +328,22 @@ func TestGivingUpNamesWhatClientsWaitFor(t *testing.T) {
 	}
 }
 
+func TestGivingUpBlamesTheNodeIfItsLagExplainsIt(t *testing.T) {
+	t.Parallel()
+	route := &Route{Upstreams: []string{"users"}, Failing: "499", MeanMS: 2000} // clients wait for 2 s
+
+	for lagMS, want := range map[float64]string{
+		499: "no answer in time from the upstream",
+		500: "a shortage of CPU on b explains that",
+	} {
+		view := &View{Members: []Member{{Name: "a"}, {Name: "b", CPULagMS: lagMS}}}
+
+		if got := describeRoute(view, route).Cause; !strings.HasPrefix(got, want) {
+			t.Errorf("with a lag of %g ms: got the cause %q, want %q", lagMS, got, want)
+		}
+	}
+}
+
 // Each node remembers the last two random values that it has read from Redis. Nodes on one server have one in common.
 // The nodes here are called a, b and c. A node that has not read two values yet is not judged. The cause names the
 // smallest group.
