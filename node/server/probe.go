@@ -18,6 +18,4 @@ func respondToProbe(ctx *fasthttp.RequestCtx) {
 	ctx.SetStatusCode(fasthttp.StatusNoContent)
 	ctx.Response.Header.Set("X-Request-Id", probe.RequestID)
 	ctx.SetConnectionClose()
-
-	TrimAfterResponse(ctx)
 }

@@ -170,7 +170,7 @@ func TestLongTransfersPassTheTurnstile(t *testing.T) {
 			defer accepted.Close()
 
 			// The test takes the place of the semaphore, and so sees a pass.
-			conn := unwrap(accepted)
+			conn := accepted
 			conn.turnstile.permits = make(chan struct{})
 			go transfer(client, conn)
 
@@ -200,7 +200,7 @@ func TestTrustedProxyHasNoTurnstile(t *testing.T) {
 	_, accepted := connectTo(t, server.port())
 	defer accepted.Close()
 
-	if unwrap(accepted).turnstile != nil {
+	if accepted.turnstile != nil {
 		t.Error("the proxy has a turnstile")
 	}
 }

@@ -176,8 +176,8 @@ func TestInterimResponsesDoNotReachHTTP10(t *testing.T) {
 	}
 }
 
-// With pipelined requests, the end of the first response waits in a buffer, and is sent with the second one. A 1xx
-// response in between would be a part of the first.
+// The end of a response waits in a buffer. If a 1xx response to a pipelined request overtook it, it would be a part of
+// that response.
 func TestInterimResponsesAreNotSentInsideOthers(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, interimRoutes)
@@ -194,13 +194,9 @@ func TestInterimResponsesAreNotSentInsideOthers(t *testing.T) {
 		getHints = "GET /http1/hints HTTP/1.1\r\nHost: a\r\n" + fromBrowser + "\r\n"
 	)
 
-	// Behind another request, the hints are dropped.
-	conn, r := nodetest.Dial(t, node, getLong+getHints)
-	expectAll(t, expectResponse(t, r, 200).Body, strings.Repeat("x", 10_000))
-	expectAll(t, expectResponse(t, r, 200).Body, "the page")
+	_, r := nodetest.Dial(t, node, getLong+getHints)
 
-	// Alone on the same connection, the request gets them.
-	_, _ = io.WriteString(conn, getHints)
+	expectAll(t, expectResponse(t, r, 200).Body, strings.Repeat("x", 10_000))
 	expectResponse(t, r, 102)
 	expectResponse(t, r, 103)
 	expectAll(t, expectResponse(t, r, 200).Body, "the page")

@@ -130,14 +130,14 @@ func TestDeclaredLengthReservesNoMemory(t *testing.T) {
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) })
 	before := liveHeapAndStacks()
 
-	// 150 clients declare 600 MiB together, but send little. A request is in flight once its body has begun.
+	// 150 clients declare 600 MiB together, but send little.
 	for range 50 {
 		for _, sent := range []int{0, 5000, 10_000} {
 			nodetest.Dial(t, node, postStart+"Content-Length: 4194304\r\n\r\n"+strings.Repeat("x", sent))
 		}
 	}
-	testutil.Eventually(t, "the requests with a part of their body are in flight", func() bool {
-		return node.Metrics().Sum("http_requests_in_flight") == 2*50
+	testutil.Eventually(t, "the requests are in flight", func() bool {
+		return node.Metrics().Sum("http_requests_in_flight") == 3*50
 	})
 
 	// 24 MiB is slack, far below the 600 MiB. It leaves each client about 160 KiB for its connections and buffers.

@@ -1,0 +1,151 @@
+package server
+
+import (
+	"bufio"
+	"bytes"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/tlslimit"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+)
+
+// readRequest reads and validates a request, apart from a body that is streamed. It returns io.EOF if none has begun.
+func (x *session) readRequest() error {
+	h := &x.ctx.Request.Header
+	err := readHeader(x.reader, h)
+
+	// From here on, a shutdown waits for the request.
+	if x.conn.phase.Swap(busy) == interrupted {
+		return net.ErrClosed
+	}
+
+	x.isHead = h.IsHead()
+	x.isHTTP11 = h.IsHTTP11()
+	x.mustClose = h.ConnectionClose()
+	if err != nil {
+		return err
+	}
+	return x.readBody()
+}
+
+// readHeader reads and validates the request line and the header fields.
+func readHeader(reader *bufio.Reader, h *fasthttp.RequestHeader) error {
+	if err := awaitHeader(reader); err != nil {
+		return err
+	}
+
+	h.SetNoDefaultContentType(true)
+	if err := h.Read(reader); err != nil {
+		return err
+	}
+
+	// This rejects a malformed host, and control characters in the target. Its result is not used, see splitTarget.
+	uri := fasthttp.AcquireURI()
+	defer fasthttp.ReleaseURI(uri)
+	if uri.Parse(h.Host(), h.RequestURI()) != nil {
+		return errRequestLine
+	}
+	return Validate(h)
+}
+
+// awaitHeader waits until reader has buffered a complete header, and consumes nothing. It only counts the lines,
+// because a parsed line takes 70 bytes of memory, and a client can send one in four bytes.
+func awaitHeader(reader *bufio.Reader) error {
+	lines := 0 // with the request line, but without the empty lines before it
+	lineStart := 0
+
+	for searched := 0; ; {
+		_, err := reader.Peek(searched + 1)
+		text, _ := reader.Peek(reader.Buffered())
+
+		switch {
+		case err != nil && len(bytes.Trim(text, "\r\n")) == 0:
+			return io.EOF // some clients send an empty line after a body (RFC 9112 section 2.2)
+		case errors.Is(err, bufio.ErrBufferFull):
+			return problem.HeadersTooLarge
+		case err != nil:
+			return unexpected(err)
+		}
+
+		for {
+			length := bytes.IndexByte(text[searched:], '\n')
+			if length < 0 {
+				searched = len(text)
+				break
+			}
+			line := text[lineStart : searched+length]
+			searched += length + 1
+			lineStart = searched
+
+			isEmpty := len(line) == 0 || string(line) == "\r"
+			switch {
+			case isEmpty && lines > 0:
+				return nil
+			case isEmpty:
+				continue
+			case lines == 0 && !bytes.Contains(line, []byte(" HTTP/")):
+				return errRequestLine // a client of another protocol will not send an empty line
+			case lines > maxHeaderLines:
+				return errTooManyLines
+			}
+			lines++
+		}
+	}
+}
+
+// readBody reads a body of up to MaxBufferedBody, and attaches any other as a stream.
+func (x *session) readBody() error {
+	req := &x.ctx.Request
+	size := req.Header.ContentLength()
+	isStreamed := size == chunked || size > MaxBufferedBody
+
+	// A client that sends "Expect: 100-continue" waits before it sends the body (RFC 9110 section 10.1.1). It gets the
+	// final response instead if no route accepts that size.
+	isWaiting := req.MayContinue()
+	isRefused := (isStreamed || isWaiting) && size > x.server.maxBodyBytes()
+	if isRefused {
+		x.mustClose = true
+	} else if isWaiting {
+		if _, err := io.WriteString(x.conn, "HTTP/1.1 100 Continue\r\n\r\n"); err != nil {
+			return net.ErrClosed
+		}
+	}
+
+	if isStreamed || isRefused {
+		x.body.begin(x.reader, size)
+		req.SetBodyStream(&x.body, size)
+		return nil
+	}
+
+	const parsesForms = false
+	return req.ContinueReadBody(x.reader, MaxBufferedBody, parsesForms)
+}
+
+// classifyReadError maps an error from reading a request to the [problem.Problem] for the response. It drops the text
+// of fasthttp's errors, which quote the request and so may contain secrets.
+func classifyReadError(err error) error {
+	if _, isProblem := errors.AsType[*problem.Problem](err); isProblem {
+		return err
+	}
+
+	if notTLS, ok := errors.AsType[tls.RecordHeaderError](err); ok {
+		return fmt.Errorf("%w: %w", problem.BadRequest, notTLS)
+	}
+	if untrusted, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+		return fmt.Errorf("%w: %w", problem.BadRequest, untrusted)
+	}
+	if errors.Is(err, tlslimit.ErrTooLarge) {
+		return fmt.Errorf("%w: %w", problem.BadRequest, tlslimit.ErrTooLarge)
+	}
+
+	if isTimeout(err) {
+		return problem.RequestTimeout
+	}
+	return problem.BadRequest
+}
