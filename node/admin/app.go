@@ -94,7 +94,11 @@ func (s *Server) newApp() *fiber.App {
 	app.Post("/route", viewer, s.explainRoute)
 	app.Get("/keys", viewer, s.waitForStart, s.requireLoaded, s.limitResponses, s.listKeys)
 	for path, handler := range s.opts.Builtin {
-		app.Get(path, viewer, handler)
+		if config.IsHealthCheck(path) {
+			app.Get(path, handler)
+		} else {
+			app.Get(path, viewer, handler)
+		}
 	}
 
 	// Viewers may not read the configuration, because URLs in it can contain tokens.

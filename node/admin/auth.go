@@ -122,8 +122,8 @@ func (a *authenticator) checkHost(c fiber.Ctx) error {
 		"the Host must be an IP address, localhost, admin.host or one of admin.allowed_hosts")
 }
 
-// requireUser is the middleware that authenticates a request. It rejects unknown users, except on the login page. It
-// also rejects changes that a page on another site may have sent.
+// requireUser is the middleware that authenticates a request. It rejects unknown users, except on the login page and
+// in health checks. It also rejects changes that a page on another site may have sent.
 //
 // fasthttp has read the whole body before this runs. So a user cannot authenticate, hold back the body, and complete
 // the request after the account has been removed.
@@ -132,7 +132,8 @@ func (a *authenticator) requireUser(c fiber.Ctx) error {
 
 	// The page's scripts, style sheet and icon are not secret, and the login page needs some of them. An outdated
 	// cookie must not delay the next login, so it is not checked here.
-	isPublic := c.Path() == "/login" || (isRead && strings.HasPrefix(c.Path(), pagePath))
+	isPublicRead := isRead && (strings.HasPrefix(c.Path(), pagePath) || config.IsHealthCheck(c.Path()))
+	isPublic := c.Path() == "/login" || isPublicRead
 	if isPublic && a.accounts().NeedsLogin() {
 		connOf(c).setUser(user{})
 		return c.Next()

@@ -25,10 +25,12 @@ func neededRoles(t *testing.T) map[string]config.Role {
 		"GET /page/:file": public,
 		"GET /login":      public,
 		"POST /login":     public,
+		"GET /health":     public,
+		"GET /ready":      public,
 
 		"POST /logout":       config.RoleViewer,
 		"GET /":              config.RoleViewer,
-		"GET /metrics":       config.RoleViewer, // stands for the built-in endpoints
+		"GET /metrics":       config.RoleViewer, // stands for the other built-in endpoints
 		"GET /debug/pprof/*": config.RoleOperator,
 	}
 
@@ -42,15 +44,15 @@ func neededRoles(t *testing.T) map[string]config.Role {
 	return roles
 }
 
-// startAllRoutes starts a port for the [team], with one built-in endpoint.
+// startAllRoutes starts a port for the [team], with three built-in endpoints.
 func startAllRoutes(t *testing.T) *testPort {
 	t.Helper()
 
-	metrics := func(c fiber.Ctx) error { return c.SendString("up 1") }
+	up := func(c fiber.Ctx) error { return c.SendString("up 1") }
 
 	return startWith(t, Options{
 		Access:  withTeam(),
-		Builtin: map[string]fiber.Handler{"/metrics": metrics},
+		Builtin: map[string]fiber.Handler{"/health": up, "/ready": up, "/metrics": up},
 	})
 }
 

@@ -46,7 +46,7 @@ func (a Admin) Validate() error {
 // serve built-in endpoints. admin.port: 0 picks a random port, but was probably meant as "off", so it is rejected
 // unless server.port is 0 too, as it is in tests.
 func (c *Config) validateAdminPort() error {
-	paths := strings.Join(c.Server.Builtin.AdminPaths(), ", ")
+	paths := strings.Join(c.Server.Builtin.paths("admin"), ", ")
 	return errors.Join(
 		check.If(c.source.IsOff("admin") && paths != "",
 			"admin", "cannot be off, because server.builtin puts %s there", paths),

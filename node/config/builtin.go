@@ -56,8 +56,15 @@ func (b Builtin) IsLocal(path string) bool {
 	return false
 }
 
-// AdminPaths returns the built-in paths that the admin port serves.
-func (b Builtin) AdminPaths() []string { return b.paths("admin") }
+// AdminPaths returns the built-in paths that the admin port serves. It serves the health checks of the data port too,
+// because an overloaded node is slow to accept connections there.
+func (b Builtin) AdminPaths() []string {
+	isDataOnly := func(path string) bool { return !IsHealthCheck(path) }
+	return append(b.paths("admin"), slices.DeleteFunc(b.DataPaths(), isDataOnly)...)
+}
+
+// IsHealthCheck reports whether load balancers and orchestrators use a built-in path to check a node.
+func IsHealthCheck(path string) bool { return path == "/health" || path == "/ready" }
 
 func (b Builtin) paths(ports ...string) []string {
 	endpoints := []struct{ path, port string }{
@@ -110,7 +117,7 @@ func (c *Config) builtinWarnings() []string {
 	var warnings []string
 	for i := range c.Routes {
 		for _, path := range c.Routes[i].Path {
-			if len(c.Routes[i].Hosts) == 0 && (path == "/health" || path == "/ready") {
+			if len(c.Routes[i].Hosts) == 0 && IsHealthCheck(path) {
 				warnings = append(warnings, fmt.Sprintf("routes[%d] replaces %s of the gateway: "+
 					"load balancers and orchestrators then check the application.", i, path))
 			}
