@@ -69,7 +69,7 @@ ENV GATEWAY_ENV=production
 USER 65532:65532
 # 8080: requests. 7946: gossip.
 EXPOSE 8080 7946
-HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 \
+HEALTHCHECK --interval=5s --timeout=10s --start-period=10s --retries=3 \
     CMD ["/gateway", "healthcheck", "--config", "/etc/gateway/config.yaml"]
 ENTRYPOINT ["/gateway"]
 CMD ["-config", "/etc/gateway/config.yaml"]

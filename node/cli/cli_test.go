@@ -5,10 +5,12 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"regexp"
 	"runtime"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -154,6 +156,42 @@ func TestHealthcheckFollowsNoRedirect(t *testing.T) {
 
 	if out.Code != exitOK {
 		t.Errorf("got exit code %d, want 0: %s", out.Code, out.Stderr)
+	}
+}
+
+// An overloaded node does not accept connections to its data port. Docker Swarm would kill it for a failed check.
+func TestHealthcheckTellsAnOverloadedNodeFromAStuckOne(t *testing.T) {
+	t.Parallel()
+	_, responding, _ := strings.Cut(harness.Start(t, harness.Config{}.YAML()).Admin, ":")
+	closed := strconv.Itoa(testutil.Ports(t, 1)[0])
+
+	neverAccepts := testutil.Must(net.Listen("tcp", "127.0.0.1:0"))
+	t.Cleanup(func() { _ = neverAccepts.Close() })
+	_, waiting, _ := strings.Cut(neverAccepts.Addr().String(), ":")
+
+	tests := []struct {
+		name                string
+		dataPort, adminPort string
+		rest                string // of the file
+		want                int
+	}{
+		{name: "overloaded", dataPort: waiting, adminPort: responding, want: exitOK},
+		{name: "overloaded with a typo", dataPort: waiting, adminPort: responding, rest: "routes: [", want: exitOK},
+		{name: "stuck", dataPort: waiting, adminPort: waiting, want: exitFailure},
+		{name: "the data port is closed", dataPort: closed, adminPort: responding, want: exitFailure},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			path := writeConfig(t, `
+server: {host: 127.0.0.1, port: `+test.dataPort+`}
+admin: {host: 127.0.0.1, port: `+test.adminPort+`}
+`+test.rest)
+
+			if out := harness.Run(t, nil, "healthcheck", path); out.Code != test.want {
+				t.Errorf("got exit code %d, want %d: %s", out.Code, test.want, out.Stderr)
+			}
+		})
 	}
 }
 

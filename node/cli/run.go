@@ -4,14 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"net/http"
 	"os"
 	"os/signal"
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -19,7 +16,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/config/file"
-	"github.com/go-api-gateway-pro/gateway/node/server/probe"
 )
 
 func (a *app) runCommand() *cobra.Command {
@@ -130,38 +126,4 @@ func (a *app) serve(options node.Options) error {
 
 	notifyReady()
 	return n.Run(ctx)
-}
-
-func (a *app) healthcheckCommand() *cobra.Command {
-	const short = "Check that the node on this machine responds"
-	return a.command("healthcheck [FILE]", short, configFlag, func([]string) error {
-		return checkHealth(a.config)
-	})
-}
-
-// checkHealth requests /health from the node on this machine, at the address in the given configuration file. Any
-// status counts as healthy, because /health may be routed to an upstream, whose errors say nothing about the node.
-func checkHealth(path string) error {
-	server, err := config.LoadServer(path)
-	if err != nil {
-		return err
-	}
-
-	host := server.Host
-	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {
-		host = "127.0.0.1"
-	}
-
-	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
-	defer cancel()
-
-	target := probe.Target{
-		Addr:   net.JoinHostPort(host, strconv.Itoa(server.Port)),
-		HasTLS: server.TLS.IsEnabled(),
-		Dial:   new(net.Dialer).DialContext,
-	}
-	if _, _, err := target.Send(ctx, http.MethodGet, "/health", nil); err != nil {
-		return fmt.Errorf("cannot reach the node: %w", err)
-	}
-	return nil
 }

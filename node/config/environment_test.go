@@ -200,9 +200,9 @@ func TestHealthCheckFindsPortInEnvironment(t *testing.T) {
 		"server: {":                       1234,
 		"server: {port: 5678}\nroutes: [": 5678,
 	} {
-		server, err := LoadServer(writeTempFile(t, text))
-		if err != nil || server.Port != want {
-			t.Errorf("%q: got the port %d and %v, want %d", text, server.Port, err, want)
+		ports, err := LoadPorts(writeTempFile(t, text))
+		if err != nil || ports.Server.Port != want {
+			t.Errorf("%q: got the port %d and %v, want %d", text, ports.Server.Port, err, want)
 		}
 	}
 }

@@ -39,7 +39,7 @@ func fillContext(dir, source string) error {
 	stages = strings.NewReplacer(
 		"--from=build /", "",
 		"FROM scratch AS without-config\n", "FROM scratch AS without-config\nLABEL "+testLabel+"=\n",
-		"--interval=5s --timeout=3s --start-period=10s", "--interval=2s --timeout=60s --start-period=10m",
+		"--interval=5s --timeout=10s --start-period=10s", "--interval=2s --timeout=60s --start-period=10m",
 		"--interval=5s --timeout=3s --start-period=5s", "--interval=1h",
 	).Replace(stages)
 
