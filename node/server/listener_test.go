@@ -25,7 +25,7 @@ func TestClientAboveMaxConnsWaitsForAConnectionToClose(t *testing.T) {
 	dial(t, port.Addr().String())
 	accepted := make(chan net.Conn, 1)
 	go func() {
-		conn, _ := port.Accept()
+		conn, _ := port.accept()
 		accepted <- conn
 	}()
 	select {
@@ -54,7 +54,7 @@ func TestRejectedConnectionsNeedNoFreeDescriptor(t *testing.T) {
 	second := dial(t, port.Addr().String())
 	// Accept sends the rejection itself, and keeps waiting for a client that it can return.
 	var accepting sync.WaitGroup
-	accepting.Go(func() { _, _ = port.Accept() })
+	accepting.Go(func() { _, _ = port.accept() })
 	defer func() { // in this order: Accept ends with the listener
 		_ = first.Close()
 		_ = port.Close()
