@@ -21,9 +21,9 @@ func TestClientAboveMaxConnsWaitsForAConnectionToClose(t *testing.T) {
 	port := newServer(t, func(o *Options) { o.MaxConns = func() int { return 1 } }).port()
 	_, first := connectTo(t, port)
 
-	// A second client is not accepted. The 200 ms are arbitrary: a wrong Accept would return at once.
+	// A second client is not accepted. The 200 ms are arbitrary: a wrong accept would return at once.
 	dial(t, port.Addr().String())
-	accepted := make(chan net.Conn, 1)
+	accepted := make(chan *Conn, 1)
 	go func() {
 		conn, _ := port.accept()
 		accepted <- conn
@@ -52,10 +52,10 @@ func TestRejectedConnectionsNeedNoFreeDescriptor(t *testing.T) {
 	_, first := connectTo(t, port) // reaches both limits
 
 	second := dial(t, port.Addr().String())
-	// Accept sends the rejection itself, and keeps waiting for a client that it can return.
+	// accept sends the rejection itself, and keeps waiting for a client that it can return.
 	var accepting sync.WaitGroup
 	accepting.Go(func() { _, _ = port.accept() })
-	defer func() { // in this order: Accept ends with the listener
+	defer func() { // in this order: accept ends with the listener
 		_ = first.Close()
 		_ = port.Close()
 		accepting.Wait()
