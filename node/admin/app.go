@@ -3,7 +3,6 @@ package admin
 import (
 	"errors"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -20,22 +19,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
-const (
-	// maxHeaderBytes leaves room for the cookies of a single sign-on proxy.
-	maxHeaderBytes = 20 << 10
-	// maxReceivedBytes bounds the request body that fasthttp reads, which it does before authentication. It is larger
-	// than the [maxBodyBytes] that handlers accept, because fasthttp closes the connection at its limit. Up to this
-	// size, an unauthenticated client gets a proper 401 instead.
-	maxReceivedBytes = 64 << 10
-
-	// requestTimeout is how long a client may take to send a request. It keeps slow clients from occupying all
-	// connections.
-	requestTimeout = 5 * time.Second
-	// responseTimeout is how long a client may take to read a response.
-	responseTimeout = 45 * time.Second
-	idleTimeout     = time.Minute
-)
-
 // newApp returns the Fiber app with all endpoints. [document] describes them, and says how to add one.
 func (s *Server) newApp() *fiber.App {
 	app := fiber.New(fiber.Config{
@@ -46,22 +29,11 @@ func (s *Server) newApp() *fiber.App {
 		// but API keys and the audit log keep such strings.
 		Immutable: true,
 
-		ReadBufferSize:               maxHeaderBytes,
-		BodyLimit:                    maxReceivedBytes,
-		DisablePreParseMultipartForm: true,
-		ReadTimeout:                  requestTimeout,
-		WriteTimeout:                 responseTimeout,
-		IdleTimeout:                  idleTimeout,
-
-		// With ReduceMemoryUsage, idle connections keep no buffers. It also makes fasthttp flush each response before
-		// the functions passed to [conn.afterResponse] run.
-		ReduceMemoryUsage: true,
-
 		// Fiber would decode the cookie with flash messages before any middleware runs, and so before authentication.
 		DisableFlashMessages: true,
 
-		DisableDefaultContentType: true,
-		ErrorHandler:              s.handleError,
+		BodyLimit:    maxReceivedBytes,
+		ErrorHandler: s.handleError,
 	})
 
 	app.Use(secureHeaders, s.recoverPanic, cancelOnDisconnect, rejectAmbiguous)
@@ -123,91 +95,82 @@ func (s *Server) newApp() *fiber.App {
 	return app
 }
 
-// serverOf returns the app's fasthttp server, modified so that every valid request passes through the middleware, and
-// every error through the error handler.
-func serverOf(app *fiber.App) *fasthttp.Server {
-	handler := app.Handler()
-	engine := app.Server()
+// serveRequest responds to a request, or to readErr if it could not be read.
+func (s *Server) serveRequest(from *conn, ctx *fasthttp.RequestCtx, readErr error) {
+	ctx.SetUserValue(connKey{}, from)
 
-	engine.Handler = func(requestCtx *fasthttp.RequestCtx) {
-		h := &requestCtx.Request.Header
-
-		// Reject request smuggling as the data port does. A middleware could not do that, because Fiber drops the
-		// trailers before it runs. See TestTrailerCannotNameAUser.
-		if err := server.Validate(h); err != nil {
-			rejectInvalid(app, requestCtx, withStatus(fiber.StatusBadRequest, err))
-			return
-		}
+	switch {
+	case readErr != nil:
+		s.reject(ctx, errorForUnreadable(readErr))
+	case from.ctx.Err() != nil:
+		// The client has already disconnected, and this is a pipelined request from the read buffer. Do not run it: it
+		// could rotate an API key, and nobody would receive the new secret.
+		s.reject(ctx, fiber.ErrServiceUnavailable)
+	default:
+		stop := server.ConnOf(ctx).WatchDisconnect(from.cancel)
+		defer stop()
 
 		// Fiber answers an unknown method with a bare 501, without running the middleware. Replace such a method with
 		// TRACE, which Fiber knows and no route accepts, so that it is rejected like any other wrong method.
-		if !slices.Contains(fiber.DefaultMethods, string(h.Method())) {
-			h.SetMethod(fiber.MethodTrace)
+		if !slices.Contains(fiber.DefaultMethods, string(ctx.Method())) {
+			ctx.Request.Header.SetMethod(fiber.MethodTrace)
 		}
-
-		handler(requestCtx)
-		trim(requestCtx)
+		s.route(ctx)
 	}
 
-	engine.ExpectHandler = func(requestCtx *fasthttp.RequestCtx) int {
-		server.TrimAfterResponse(requestCtx)
-		return fasthttp.StatusContinue
-	}
+	// Free a large request now. Its cookies and its form are parsed before authentication, and a client can delay the
+	// response.
+	header.TrimRequest(&ctx.Request)
 
-	// Do not wait for the body of an invalid request, whose header may have thousands of lines. The hook cannot
-	// reject a request, so it gets a 408 unless its body has arrived already.
-	engine.HeaderReceived = func(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
-		if server.Validate(h) != nil {
-			return fasthttp.RequestConfig{ReadTimeout: time.Nanosecond}
-		}
-		return fasthttp.RequestConfig{}
-	}
-
-	// fasthttp calls ErrorHandler for a request that it cannot parse. Replace Fiber's version, which would run the
-	// middleware on that request, and quote the request in the response, including its token.
-	engine.ErrorHandler = func(requestCtx *fasthttp.RequestCtx, err error) {
-		rejectInvalid(app, requestCtx, errorForUnreadable(err))
-	}
-
-	return engine
+	from.allowWriteFor(responseTimeout)
+	server.ConnOf(ctx).Send()
 }
 
-// rejectInvalid responds with an error, without running the middleware. It closes the connection, because it is unclear
-// where the next request begins.
-func rejectInvalid(app *fiber.App, requestCtx *fasthttp.RequestCtx, err error) {
-	c := app.AcquireCtx(requestCtx)
-	defer app.ReleaseCtx(c)
+// sendNow sends the response, or err if that is not nil, and returns when the client has read all but its end. It is
+// for handlers that hold something until then. Other responses are sent by [Server.serveRequest].
+func (s *Server) sendNow(c fiber.Ctx, err error) error {
+	if err != nil {
+		_ = s.handleError(c, err) // it never fails
+	}
+	setSecurityHeaders(c)
+
+	connOf(c).allowWriteFor(responseTimeout)
+	server.ConnOf(c.RequestCtx()).Send()
+
+	return nil
+}
+
+// reject prepares an error response without running the middleware.
+func (s *Server) reject(ctx *fasthttp.RequestCtx, err error) {
+	c := s.app.AcquireCtx(ctx)
+	defer s.app.ReleaseCtx(c)
 
 	setSecurityHeaders(c)
-	_ = app.ErrorHandler(c, err) // it never fails
-	requestCtx.SetConnectionClose()
-	trim(requestCtx)
+	_ = s.handleError(c, err) // it never fails
 }
 
-// trim frees a large request at once, because its cookies and its form are parsed before authentication, and a client
-// can delay the response.
-func trim(requestCtx *fasthttp.RequestCtx) {
-	if requestCtx.IsHead() {
-		requestCtx.Response.SkipBody = true // fasthttp may no longer see the method
-	}
-	header.TrimRequest(&requestCtx.Request)
-	server.TrimAfterResponse(requestCtx)
-}
-
-// errorForUnreadable returns the error for a request that fasthttp could not read.
+// errorForUnreadable translates the error for a request that could not be read, see [server.HTTP1Handler].
 func errorForUnreadable(err error) error {
-	_, isHeaderTooLarge := errors.AsType[*fasthttp.ErrSmallBuffer](err)
+	hasReason := errors.Unwrap(err) != nil
 
 	switch {
-	case isHeaderTooLarge, errors.Is(err, problem.HeadersTooLarge):
+	case errors.Is(err, problem.HeadersTooLarge):
 		return fiber.ErrRequestHeaderFieldsTooLarge
-	case errors.Is(err, fasthttp.ErrBodyTooLarge):
+	case errors.Is(err, problem.BodyTooLarge):
 		return errBodyTooLarge
-	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, fasthttp.ErrTimeout):
+	case errors.Is(err, problem.RequestTimeout):
 		return fiber.ErrRequestTimeout
+	case errors.Is(err, problem.BadRequest) && !hasReason:
+		return fiber.ErrBadRequest
 	}
 
-	return fiber.ErrBadRequest
+	return withStatus(fiber.StatusBadRequest, err)
+}
+
+// cancelOnDisconnect is the middleware that makes a disconnect cancel [fiber.Ctx.Context].
+func cancelOnDisconnect(c fiber.Ctx) error {
+	c.SetContext(connOf(c).ctx)
+	return c.Next()
 }
 
 // recoverPanic keeps a panic in a handler from stopping the node.
@@ -264,13 +227,13 @@ func (s *Server) limitResponses(c fiber.Ctx) error {
 func (s *Server) continueWithPermit(c fiber.Ctx, permits chan struct{}) error {
 	select {
 	case permits <- struct{}{}:
-		connOf(c).afterResponse(func() { <-permits })
+		defer func() { <-permits }()
 	case <-c.Context().Done():
 		return fiber.ErrServiceUnavailable // the client has disconnected
 	}
 
 	// Authenticate again, because the wait can take minutes, and a reload may have removed the account.
-	return s.auth.requireSameUser(c)
+	return s.sendNow(c, s.auth.requireSameUser(c))
 }
 
 // pathParam returns a path parameter, percent-decoded. Fiber's UnescapePath option is not used, because it decodes

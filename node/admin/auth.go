@@ -125,7 +125,7 @@ func (a *authenticator) checkHost(c fiber.Ctx) error {
 // requireUser is the middleware that authenticates a request. It rejects unknown users, except on the login page and
 // in health checks. It also rejects changes that a page on another site may have sent.
 //
-// fasthttp has read the whole body before this runs. So a user cannot authenticate, hold back the body, and complete
+// The port has read the whole body before this runs. So a user cannot authenticate, hold back the body, and complete
 // the request after the account has been removed.
 func (a *authenticator) requireUser(c fiber.Ctx) error {
 	isRead := c.Method() == fiber.MethodGet || c.Method() == fiber.MethodHead

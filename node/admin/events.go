@@ -95,12 +95,12 @@ func (s *Server) events(c fiber.Ctx) error {
 		c.Set(fiber.HeaderRetryAfter, "5")
 		return fiber.NewError(fiber.StatusServiceUnavailable, "too many pages are open on this node")
 	}
-	connOf(c).afterResponse(func() { s.broadcaster.unsubscribe(u.Name) })
+	defer s.broadcaster.unsubscribe(u.Name)
 
 	c.Set(fiber.HeaderContentType, fiber.MIMETextEventStream)
 	c.Set("X-Accel-Buffering", "no") // otherwise nginx buffers the events
 
-	return c.SendStream(&eventStream{server: s, user: u, sent: credentialsOf(c)})
+	return s.sendNow(c, c.SendStream(&eventStream{server: s, user: u, sent: credentialsOf(c)}))
 }
 
 // eventStream is the body of GET /events. It sends the whole state after each change. The stream is closed when the

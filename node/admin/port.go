@@ -1,13 +1,10 @@
 package admin
 
 import (
-	"bufio"
 	"context"
 	"errors"
-	"io"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -19,11 +16,24 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
-	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
 const (
+	// maxHeaderBytes leaves room for the cookies of a single sign-on proxy.
+	maxHeaderBytes = 20 << 10
+	// maxReceivedBytes bounds the request body that is read before authentication. It is larger than the [maxBodyBytes]
+	// that handlers accept, because the connection is closed at this limit. Up to this size, an unauthenticated client
+	// gets a proper 401 instead.
+	maxReceivedBytes = 64 << 10
+
+	// requestTimeout is how long a client may take to send a request. It keeps slow clients from occupying all
+	// connections.
+	requestTimeout = 5 * time.Second
+	// responseTimeout is how long a client may take to read a response.
+	responseTimeout = 45 * time.Second
+	idleTimeout     = time.Minute
+
 	// maxConns keeps clients of this port from using up the file descriptors of the process.
 	maxConns = 256
 	// maxConnsPerClient keeps one address from using up the connections of the others.
@@ -40,15 +50,14 @@ const (
 	shutdownGrace = 500 * time.Millisecond
 )
 
-// port accepts the connections of the admin port, and passes them to the fasthttp server of the Fiber app. It replaces
-// [fiber.App.Listener], which stops for good when the process runs out of file descriptors, and whose shutdown cannot
-// abort a request.
+// port accepts the connections of the admin port, and passes them to the HTTP/1.1 loop of package server.
 //
 // Behind a proxy, operators share their address with strangers. So if there is no room for a new connection, the port
 // evicts the oldest one that is not authenticated.
 type port struct {
 	listener net.Listener
-	server   *fasthttp.Server
+	server   *server.HTTP1Server
+	handler  func(from *conn, ctx *fasthttp.RequestCtx, err error) // see [server.HTTP1Handler]
 	log      zerolog.Logger
 
 	mu     sync.Mutex     // guards conns, and keeps budget in step with it
@@ -57,27 +66,27 @@ type port struct {
 
 	closing      context.Context // canceled when close is called
 	startClosing context.CancelFunc
+	closed       context.Context // canceled when close returns
+	abort        context.CancelFunc
 	running      sync.WaitGroup // the goroutines that accept and serve connections
 }
 
-func newPort(server *fasthttp.Server, opts Options) *port {
-	server.ConnState = func(c net.Conn, state fasthttp.ConnState) {
-		switch state {
-		case fasthttp.StateActive:
-			c.(*conn).beginRequest()
-		case fasthttp.StateIdle:
-			c.(*conn).finishRequest()
-		}
-	}
-
+func newPort(handler func(*conn, *fasthttp.RequestCtx, error), opts Options) *port {
 	limit := budget.Limit{Total: maxConns, PerClient: maxConnsPerClient}
 	p := &port{
 		listener: opts.Listener,
-		server:   server,
-		budget:   budget.New("admin_connections", limit, opts.Registerer),
-		log:      opts.Log,
+		server: server.NewHTTP1Server(server.HTTP1Options{
+			Timeouts:       server.Timeouts{Read: requestTimeout, Write: responseTimeout, Idle: idleTimeout},
+			MaxHeaderBytes: maxHeaderBytes,
+			MaxBodyBytes:   maxReceivedBytes,
+			Log:            opts.Log,
+		}),
+		handler: handler,
+		budget:  budget.New("admin_connections", limit, opts.Registerer),
+		log:     opts.Log,
 	}
 	p.closing, p.startClosing = context.WithCancel(context.Background())
+	p.closed, p.abort = context.WithCancel(context.Background())
 
 	return p
 }
@@ -97,14 +106,11 @@ func (p *port) accept() {
 
 		c := newConn(socket)
 		if !p.admit(c) {
-			_ = c.Close()
+			c.close()
 			continue
 		}
 
-		p.running.Go(func() {
-			defer p.remove(c)
-			p.serve(c)
-		})
+		p.running.Go(func() { p.serve(c) })
 	}
 }
 
@@ -162,20 +168,21 @@ func (p *port) remove(c *conn) {
 
 // serve handles the requests on a connection, and then closes it.
 func (p *port) serve(c *conn) {
-	stop := context.AfterFunc(p.closing, c.closeWhenIdle)
+	defer p.remove(c)
+	defer c.close()
+
+	stop := context.AfterFunc(p.closed, c.close)
 	defer stop()
 
-	// Catch panics, so that a bug in the HTTP parser cannot stop the node. Ignore the error from ServeConn: only the
-	// client can cause one, and fasthttp has sent it an error response.
-	_ = panics.Catch(&p.log, "", func() error { return p.server.ServeConn(c) })
-
-	_ = c.Close()
-	c.finishRequest()
+	p.server.ServeConn(c.socket, func(ctx *fasthttp.RequestCtx, err error) { p.handler(c, ctx, err) })
 }
 
 // close closes the listener and all connections. Requests in progress get shutdownGrace to finish. It returns when they
 // have finished, when that time is up, or when ctx is canceled.
 func (p *port) close(ctx context.Context) error {
+	defer p.abort()
+
+	p.server.CloseIdle() // first, so that the connections of the event streams end with them
 	p.startClosing()
 	err := p.listener.Close()
 	if errors.Is(err, net.ErrClosed) {
@@ -194,25 +201,17 @@ func (p *port) close(ctx context.Context) error {
 	return err
 }
 
-// conn is the connection of a client. It tells handlers two things that fasthttp does not: that the client has
-// disconnected, and that a response has been sent.
+// conn is the connection of a client, with what the port knows about that client.
 type conn struct {
-	net.Conn
-
+	socket   net.Conn
 	peer     netip.AddrPort
 	client   netip.Addr // see [clientAddr]
 	openedAt time.Time
 	state    atomic.Int32  // a [connState]
 	account  *tokenAccount // whose short token has passed the throttle last; may be nil
 
-	reader *bufio.Reader // keeps the bytes of the next request that watchDisconnect has read
-	lines  server.LineLimit
-
 	ctx    context.Context // canceled when either side closes the connection
 	cancel context.CancelFunc
-
-	busy     chan struct{} // a lock that is held from the first byte of a request until its response has been sent
-	cleanups []func()      // see afterResponse
 }
 
 // connState says whether a connection may be evicted.
@@ -225,8 +224,7 @@ const (
 )
 
 func newConn(socket net.Conn) *conn {
-	c := &conn{Conn: socket, reader: bufio.NewReader(socket), busy: make(chan struct{}, 1)}
-	c.lines.BufferSize = maxHeaderBytes
+	c := &conn{socket: socket}
 	c.peer, _ = netip.ParseAddrPort(socket.RemoteAddr().String()) // package net has formatted the address
 	c.client = clientAddr(c.peer.Addr())
 	c.ctx, c.cancel = context.WithCancel(context.Background())
@@ -253,104 +251,22 @@ func (c *conn) evict() bool {
 		return false
 	}
 
-	_ = c.Close()
+	c.close()
 	return true
 }
 
-func connOf(c fiber.Ctx) *conn { return c.RequestCtx().Conn().(*conn) }
-
-// Read implements [net.Conn].
-func (c *conn) Read(to []byte) (int, error) {
-	if err := c.lines.Check(to); err != nil {
-		return 0, err
-	}
-
-	// After io.EOF in a chunked body, fasthttp would reuse the request without calling any handler that could trim it.
-	n, err := c.reader.Read(to)
-	isInRequest := len(c.cleanups) > 0 // see beginRequest
-	if isInRequest && errors.Is(err, io.EOF) {
-		return n, io.ErrUnexpectedEOF
-	}
-	return n, err
-}
-
-// Close implements [net.Conn].
-func (c *conn) Close() error {
+func (c *conn) close() {
 	c.cancel()
-	return c.Conn.Close()
-}
-
-// cancelOnDisconnect is the middleware that makes a disconnect cancel [fiber.Ctx.Context].
-func cancelOnDisconnect(c fiber.Ctx) error {
-	conn := connOf(c)
-	if conn.ctx.Err() != nil {
-		// The client has already disconnected, and this is a pipelined request from the read buffer. Do not run it: it
-		// could rotate an API key, and nobody would receive the new secret.
-		return fiber.ErrServiceUnavailable
-	}
-
-	conn.afterResponse(conn.watchDisconnect())
-	c.SetContext(conn.ctx)
-
-	return c.Next()
-}
-
-// beginRequest marks the connection as busy until the response has been sent, so that closeWhenIdle waits for it. It is
-// called when the first byte of a request has arrived.
-func (c *conn) beginRequest() {
-	c.busy <- struct{}{}
-	c.afterResponse(func() { <-c.busy })
-
-	// Renew the write deadline now. fasthttp writes 100 Continue and its own errors before it sets a deadline, and the
-	// deadline of the previous response may have passed.
-	c.allowWriteFor(responseTimeout)
+	_ = c.socket.Close() // it may be closed already
 }
 
 // allowWriteFor sets the write deadline to timeout from now. It ignores the error, which only occurs on a closed
 // connection, where the next write fails too.
-func (c *conn) allowWriteFor(timeout time.Duration) { _ = c.SetWriteDeadline(time.Now().Add(timeout)) }
-
-// watchDisconnect cancels c.ctx if the client disconnects. To notice that, it reads in the background, as net/http
-// does, until the next request arrives or stop is called. fasthttp has already read the whole request, so the two do
-// not read concurrently as long as stop is called once the response has been sent.
-func (c *conn) watchDisconnect() (stop func()) {
-	// Remove the deadline for reading the request. That only fails on a closed connection, which Peek then reports.
-	_ = c.SetReadDeadline(time.Time{})
-
-	var reading sync.WaitGroup
-	reading.Go(func() {
-		_, err := c.reader.Peek(1)
-		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
-			c.cancel()
-		}
-	})
-
-	return func() {
-		// Interrupt Peek with a deadline that has passed. fasthttp sets a new one before it reads the next request.
-		_ = c.SetReadDeadline(time.Now())
-		reading.Wait()
-	}
+func (c *conn) allowWriteFor(timeout time.Duration) {
+	_ = c.socket.SetWriteDeadline(time.Now().Add(timeout))
 }
 
-// afterResponse runs cleanup once the response has been sent, or cannot be sent. Only the goroutine that serves the
-// connection may call it.
-func (c *conn) afterResponse(cleanup func()) { c.cleanups = append(c.cleanups, cleanup) }
+// connKey is the key of the [conn] in the locals of a request.
+type connKey struct{}
 
-// finishRequest runs the functions that were passed to afterResponse.
-func (c *conn) finishRequest() {
-	for _, cleanup := range c.cleanups {
-		cleanup()
-	}
-	c.cleanups = nil
-}
-
-// closeWhenIdle closes the connection after the response in progress, but after shutdownGrace at the latest.
-func (c *conn) closeWhenIdle() {
-	select {
-	case c.busy <- struct{}{}:
-		defer func() { <-c.busy }()
-	case <-time.After(shutdownGrace):
-	}
-
-	_ = c.Close()
-}
+func connOf(c fiber.Ctx) *conn { return fiber.Locals[*conn](c, connKey{}) }

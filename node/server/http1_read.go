@@ -112,6 +112,7 @@ func (x *session) readBody() error {
 	if isRefused {
 		x.mustClose = true
 	} else if isWaiting {
+		x.conn.startWriteTimeout()
 		if _, err := io.WriteString(x.conn, "HTTP/1.1 100 Continue\r\n\r\n"); err != nil {
 			return net.ErrClosed
 		}

@@ -141,19 +141,35 @@ func (x *session) sendUntilClose() error {
 	resp.Header.SetContentLength(untilClose)
 
 	// With SO_LINGER 0, closing the socket sends a reset. If the socket is already closed, writing fails too.
-	_ = c.socket.SetLinger(0)
+	socket := c.rawConn()
+	setLinger(socket, 0)
 
 	_, err := resp.Header.WriteTo(c)
 	if err == nil && !resp.SkipBody {
 		err = resp.BodyWriteTo(c) // without a buffer, which would delay events
 	}
 	if err != nil {
-		_ = c.socket.Close() // below TLS, whose close_notify would say that the body is complete
+		_ = socket.Close() // below TLS, whose close_notify would say that the body is complete
 		return err
 	}
 
-	_ = c.socket.SetLinger(-1) // back to an ordinary close
+	setLinger(socket, -1) // back to an ordinary close
 	return nil
+}
+
+// rawConn returns the connection below all layers of this package.
+func (c *Conn) rawConn() net.Conn {
+	if adopted, ok := c.Conn.(*adoptedConn); ok {
+		return adopted.Conn
+	}
+	return c.socket
+}
+
+// setLinger sets SO_LINGER if conn is a TCP socket.
+func setLinger(conn net.Conn, seconds int) {
+	if socket, ok := conn.(*net.TCPConn); ok {
+		_ = socket.SetLinger(seconds)
+	}
 }
 
 // deleteTrailers removes the trailers of a response, which fasthttp would send in chunked encoding.
