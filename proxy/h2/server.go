@@ -12,6 +12,8 @@ import (
 
 	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/workers"
 )
 
 // Preface is the first thing that a client sends (RFC 9113 section 3.4).
@@ -23,8 +25,6 @@ const (
 	// goAwayPause is the time between the two GOAWAY frames of a graceful shutdown: the first announces it, and the
 	// second stops new streams.
 	goAwayPause = 100 * time.Millisecond
-	// workerIdleTime is the longest that a worker goroutine waits for another request before it exits.
-	workerIdleTime = time.Second
 )
 
 // Server serves the HTTP/2 connections of one port.
@@ -46,8 +46,8 @@ type Server struct {
 	// Log receives reports of panics.
 	Log zerolog.Logger
 
-	next    chan *Stream // passes a request to an idle worker
-	streams atomic.Int64 // open streams on all connections
+	workers *workers.Pool[*Stream] // set with conns
+	streams atomic.Int64           // open streams on all connections
 
 	mu       sync.Mutex // guards the fields below
 	conns    map[*serverConn]struct{}
@@ -75,7 +75,7 @@ func (s *Server) ServeConn(nc net.Conn, client netip.Addr) error {
 	}
 	if s.conns == nil {
 		s.conns = map[*serverConn]struct{}{}
-		s.next = make(chan *Stream)
+		s.workers = workers.New((*Stream).run)
 	}
 	s.conns[c] = struct{}{}
 	s.mu.Unlock()
@@ -91,23 +91,6 @@ func (s *Server) ServeConn(nc net.Conn, client netip.Addr) error {
 		return nil
 	}
 	return err
-}
-
-// work is a worker goroutine. It serves the stream, and then further streams from s.next. It exits if it has no stream
-// to serve, and workerIdleTime has passed since it began the last one.
-func (s *Server) work(stream *Stream) {
-	idle := time.NewTimer(workerIdleTime)
-	for {
-		stream.awaitEmptyBody()
-		stream.run()
-
-		select {
-		case stream = <-s.next:
-			idle.Reset(workerIdleTime)
-		case <-idle.C:
-			return
-		}
-	}
 }
 
 // idleSample is how many idle connections CloseIdle looks at, so that it need not compare all of them.

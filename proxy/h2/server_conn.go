@@ -218,11 +218,7 @@ func (c *serverConn) startHandlers() {
 			continue
 		}
 
-		select {
-		case c.server.next <- s:
-		default:
-			go c.server.work(s)
-		}
+		c.server.workers.Go(s)
 	}
 	clear(c.unstarted)
 	c.unstarted = c.unstarted[:0]
