@@ -22,9 +22,6 @@ const (
 	// healthThreshold is how many checks in a row must fail to mark a backend unhealthy, or pass to mark it healthy
 	// again. Until the backend has passed its first check, one result is enough.
 	healthThreshold = 2
-	// slowStartTime is how long it takes until a backend that is healthy again gets its full share of the requests.
-	// Until then, the rest go to the route's backup.
-	slowStartTime = 5 * time.Second
 	// maxHealthBody is how many bytes of a streamed response to a health check are read.
 	maxHealthBody = transport.MaxBufferedBody
 )
@@ -44,12 +41,6 @@ func (b *Backend) IsHealthy() bool { return !b.unhealthy.Load() }
 
 // HasPassed reports whether a health check has ever succeeded.
 func (b *Backend) HasPassed() bool { return b.hasPassed.Load() }
-
-// SlowStartShare returns the fraction of its usual requests that the backend should get after it has recovered. The
-// rest go to a backup. The result grows linearly from 0.1 at the recovery to 1 after slowStartTime, and is not capped.
-func (b *Backend) SlowStartShare(now time.Time) float64 {
-	return 0.1 + 0.9*float64(now.UnixNano()-b.healthyAgainAt.Load())/float64(slowStartTime)
-}
 
 // hasChecksLocked reports whether the pool has active health checks.
 func (p *Pool) hasChecksLocked() bool { return p.stopChecks != nil }
@@ -230,9 +221,6 @@ func (p *Pool) recordCheck(ctx context.Context, b *Backend, err error) {
 	if passed == b.IsHealthy() {
 		b.checkStreak = 0
 	} else if b.checkStreak >= healthThreshold || !b.HasPassed() {
-		if passed {
-			b.healthyAgainAt.Store(p.env.Now().UnixNano())
-		}
 		p.setHealthyLocked(b, passed)
 		p.env.Log.WithLevel(level).Err(err).Str("backend", b.Name).Bool("healthy", passed).Msg("backend health changed")
 	}
