@@ -207,7 +207,6 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 		withoutChecks.HealthCheck = nil
 		unchecked := addRoute(proxy, withoutChecks)
 		activate(proxy, unchecked)
-		time.Sleep(5 * time.Second) // longer than the slow start of the breaker that the checks had opened
 		checkServedBy(t, unchecked, backendA, backendB)
 		synctest.Sleep(10 * time.Second)
 		if got := len(network.received(backendA)) - before; got != 2 {

@@ -217,13 +217,13 @@ func TestConcurrentTrialsAreLimitedPerClientAndInTotal(t *testing.T) {
 	}
 }
 
-// A health check or a peer can close the breaker before the backend has served this node again. Slow start then must
-// not hold requests to the limit of 64 concurrent trials.
-func TestSlowStartOfASilentBackendRefusesNobody(t *testing.T) {
+// A health check or a peer can close the breaker before the backend has served this node again. The limit of 64
+// concurrent trials then no longer applies.
+func TestSilentBackendWithAClosedBreakerRefusesNobody(t *testing.T) {
 	withSoleBackend(t, func(s *soleBackend) {
 		s.sendBroken(strangers(1)) // this node has seen a failure, and no success
 
-		// The health check fails and passes again, so slow start begins.
+		// The health check fails and passes again, which closes the breaker.
 		breaker := s.route.balancer.Backends()[0].Breaker
 		breaker.SetHealthy(false)
 		time.Sleep(3 * time.Second)
@@ -305,8 +305,6 @@ func TestSecondFaultyBackendIsCutOffAtOnce(t *testing.T) {
 	})
 }
 
-// A breaker that has just closed admits only 10 % of the requests at first (slow start). That sends requests elsewhere,
-// but refuses none.
 func TestOnlyBackendIsUsedAtOnceAfterARestart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -326,7 +324,7 @@ func TestOnlyBackendIsUsedAtOnceAfterARestart(t *testing.T) {
 		}
 		checkBreaker(t, proxy, "closed")
 
-		// Refused connections have left no requests, so these are the second hundred: the probe, and 99 in slow start.
+		// Refused connections have left no requests, so these are the second hundred.
 		if got := len(network.received(backendA)); got != 100 {
 			t.Errorf("the backend got %d of 100 requests, want all", got)
 		}

@@ -116,16 +116,11 @@ func (b *Breaker) applyOverrideLocked(now time.Time) {
 
 	to := Closed
 	cause := CauseOverride
-	b.slowStart = slowStart{}
 	switch {
 	case inForce == nil:
 		cause = CauseOverrideEnded
-		if b.state == Open {
-			b.slowStart = newSlowStart(now, now.Sub(b.opening.at), b.settings.Load().openFor())
-		}
 	case inForce.Mode == ForceOpen:
 		to = Open
-		b.opening.at = now
 	}
 
 	b.forced = inForce

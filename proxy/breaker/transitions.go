@@ -2,9 +2,8 @@ package breaker
 
 import "time"
 
-// opening is when and why a breaker last opened.
+// opening is why a breaker last opened.
 type opening struct {
-	at            time.Time
 	locally       bool // by this node's results or health checks, not only by reports from peers
 	byHealthCheck bool
 }
@@ -16,16 +15,15 @@ func (b *Breaker) openLocked(cause Cause, peer string, now time.Time) {
 	b.sent.firsthand = locally || b.observed.isFailing()
 
 	b.resetLocked()
-	b.opening = opening{at: now, locally: locally}
+	b.opening = opening{locally: locally}
 	b.setStateLocked(Open, cause, peer, now)
 
 	b.sent.incidentID = b.group.nextVersionLocked()
 	b.publishLocked(reportOpen, now)
 }
 
-// closeLocked closes the breaker after an outage, and begins a slow start. The caller publishes the report.
+// closeLocked closes the breaker after an outage. The caller publishes the report.
 func (b *Breaker) closeLocked(cause Cause, peer string, now time.Time) {
-	b.slowStart = newSlowStart(now, now.Sub(b.opening.at), b.settings.Load().openFor())
 	b.resetLocked()
 	b.backend.refuteReports() // earlier reports belong to the outage that is now over
 	b.setStateLocked(Closed, cause, peer, now)

@@ -612,7 +612,7 @@ func partialFaultRows(add table) {
 	badBackup := broken(87, 30)
 	badBackup.hasBackup = true
 	badBackup.faults = []fault{{effect: responds(401), first: 1, last: 1}}
-	add("87 % broken, backup responds 401", badBackup, servedAtLeast(14))
+	add("87 % broken, backup responds 401", badBackup, servedAtLeast(13.8))
 
 	badBackup.route = []setting{healthCheck}
 	badBackup.faults = []fault{{effect: responds(401), first: 1, last: 1, from: -defaultWarmUp}}
