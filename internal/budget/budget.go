@@ -58,7 +58,7 @@ type Budget struct {
 	limit    Limit
 	used     int
 	byClient map[netip.Addr]int // only clients that hold something
-	byShare  map[Share]holding  // only shares that hold something
+	byShare  map[Share]int      // only shares that hold something
 }
 
 // New returns a budget that counts each [ErrPerClient] in gateway_client_limit_rejected_total. name is the value of the

@@ -1,9 +1,6 @@
 package budget
 
-import (
-	"net/netip"
-	"time"
-)
+import "net/netip"
 
 // NoUpstream stands for the upstream of units that wait for none. The bulkhead does not apply to them.
 const NoUpstream = ""
@@ -28,14 +25,10 @@ const (
 // For returns an upstream's share of this kind.
 func (k Kind) For(upstream string) Share { return Share{Upstream: upstream, Kind: k} }
 
-// minCulpritAge is how long an upstream must hold its units on average to be blamed for its own refusal. One that
-// releases them sooner is healthy, and only short of room.
-const minCulpritAge = time.Second
-
 // BulkheadError means that an upstream may hold no more of a budget.
 type BulkheadError struct {
-	// Culprit is the share to blame. That is the refused one if it holds its units for long, and otherwise the one
-	// that holds the most. If even more units count for no upstream, it is the zero Share.
+	// Culprit is the share that holds the most, which need not be the refused one. If even more units count for no
+	// upstream, or that share has no bulkhead, it is the zero Share.
 	Culprit Share
 }
 
@@ -58,14 +51,6 @@ func (e *BulkheadError) Error() string {
 	}
 }
 
-// holding is what a [Share] holds.
-type holding struct {
-	units int
-	// since is the mean of the times at which the units were taken. It is an estimate, because the budget does not know
-	// which of them are released.
-	since time.Time
-}
-
 // AcquireFor is like [Budget.Acquire], but also counts the units for a share, and can return a *[BulkheadError].
 func (b *Budget) AcquireFor(client netip.Addr, share Share, n int) error {
 	b.mu.Lock()
@@ -74,7 +59,7 @@ func (b *Budget) AcquireFor(client netip.Addr, share Share, n int) error {
 	if err := b.checkLimit(client, n); err != nil {
 		return err
 	}
-	if err := b.checkBulkhead(share, b.byShare[share].units+n, b.used+n); err != nil {
+	if err := b.checkBulkhead(share, b.byShare[share]+n, b.used+n); err != nil {
 		return err
 	}
 
@@ -98,7 +83,7 @@ func (b *Budget) Transfer(from, to Share, n int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	if err := b.checkBulkhead(to, b.byShare[to].units+n, b.used); err != nil {
+	if err := b.checkBulkhead(to, b.byShare[to]+n, b.used); err != nil {
 		return err
 	}
 
@@ -127,25 +112,19 @@ func (b *Budget) isExempt(share Share) bool {
 	return share.Upstream == b.limit.OnlyUpstream && share.Kind != Streams
 }
 
-// culprit returns the [BulkheadError.Culprit] for a refused share. b.mu must be held.
+// culprit returns the [BulkheadError.Culprit] for a refused share, which wins a tie. b.mu must be held.
 func (b *Budget) culprit(refused Share) Share {
 	largest := refused
 	withoutUpstream := b.used
 	for share, held := range b.byShare {
-		withoutUpstream -= held.units
-		if held.units > b.byShare[largest].units {
+		withoutUpstream -= held
+		if held > b.byShare[largest] {
 			largest = share
 		}
 	}
 
-	own := b.byShare[refused]
-	switch {
-	case withoutUpstream > b.byShare[largest].units:
+	if withoutUpstream > b.byShare[largest] || b.isExempt(largest) {
 		return Share{}
-	case own.units > 0 && time.Since(own.since) >= minCulpritAge:
-		return refused
-	case b.isExempt(largest):
-		return Share{} // it has no share to use up
 	}
 	return largest
 }
@@ -164,22 +143,10 @@ func (b *Budget) addToShare(share Share, n int) {
 		return
 	}
 	if b.byShare == nil {
-		b.byShare = map[Share]holding{}
+		b.byShare = map[Share]int{}
 	}
 
-	held := b.byShare[share]
-	switch {
-	case held.units == 0:
-		held.since = time.Now()
-	case n > 0:
-		// The cap keeps one old stream from outweighing a burst of quick requests.
-		age := min(time.Since(held.since), 2*minCulpritAge)
-		oldPart := float64(held.units) / float64(held.units+n)
-		held.since = time.Now().Add(-time.Duration(oldPart * float64(age)))
-	}
-	held.units += n
-
-	if held.units != 0 {
+	if held := b.byShare[share] + n; held != 0 {
 		b.byShare[share] = held
 	} else {
 		delete(b.byShare, share)

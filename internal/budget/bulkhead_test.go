@@ -6,8 +6,6 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
-	"testing/synctest"
-	"time"
 )
 
 // anyClient is a client to which no limit per client applies.
@@ -115,102 +113,57 @@ func TestUpstreamsThatHangTogetherGetEqualShares(t *testing.T) {
 	}
 }
 
-// In each case, the shop fills its share beside 600 of 800 units that others have held for an hour. A refused upstream
-// is blamed if it holds its units for minCulpritAge (1 s) on average, and otherwise the one that holds the most. Nobody
-// is blamed if even more units count for no upstream.
-func TestCulpritOfARefusal(t *testing.T) {
+// In each case, the shop takes what it can of 800 units beside those of another holder, and is then refused.
+func TestRefusalNamesTheLargestShare(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
-		name      string
-		others    string        // the upstream of the 600 units
-		shopHolds time.Duration // how long the shop holds each unit
-		want      string
+		name         string
+		onlyUpstream string
+		other        string // the upstream of the other units
+		otherUnits   int
+		want         string
 	}{
 		{
-			name:      "an upstream that hangs is blamed, and not the larger one",
-			others:    "chat",
-			shopHolds: time.Minute,
-			want:      "upstream shop has used up its share of the node",
+			name:       "the refused upstream holds the most",
+			other:      "chat",
+			otherUnits: 100,
+			want:       "upstream shop has used up its share of the node",
 		},
 		{
-			name:      "an upstream that is quick is not blamed, however long it has been busy",
-			others:    "chat",
-			shopHolds: 50 * time.Millisecond,
-			want:      "upstream chat has used up its share of the node",
+			name:       "another upstream holds the most",
+			other:      "chat",
+			otherUnits: 600,
+			want:       "upstream chat has used up its share of the node",
 		},
 		{
-			name:      "nobody is blamed for units without an upstream",
-			others:    NoUpstream,
-			shopHolds: time.Minute,
-			want:      "the node is nearly full",
+			name:       "nobody is blamed for units without an upstream",
+			other:      NoUpstream,
+			otherUnits: 600,
+			want:       "the node is nearly full",
+		},
+		{
+			name:         "the only upstream has no share to use up",
+			onlyUpstream: "chat",
+			other:        "chat",
+			otherUnits:   780, // more than the seven eighths of other upstreams
+			want:         "the node is nearly full",
 		},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				budget := New("test", Limit{Total: 800}, nil)
-				if err := budget.AcquireFor(anyClient, Requests.For(test.others), 600); err != nil {
-					t.Fatal(err)
-				}
-				time.Sleep(time.Hour)
+			budget := New("test", Limit{Total: 800, OnlyUpstream: test.onlyUpstream}, nil)
+			if err := budget.AcquireFor(anyClient, Requests.For(test.other), test.otherUnits); err != nil {
+				t.Fatal(err)
+			}
+			fill(budget, "shop")
 
-				// Each unit is replaced a hundred times, so that the estimate of their age settles at shopHolds.
-				units := fill(budget, "shop")
-				for range 100 * units {
-					// At this pace, all units are replaced once per shopHolds.
-					time.Sleep(test.shopHolds / time.Duration(units))
-					budget.ReleaseFor(anyClient, Requests.For("shop"), 1)
-					fill(budget, "shop")
-				}
+			err := budget.AcquireFor(anyClient, Requests.For("shop"), 1)
 
-				err := budget.AcquireFor(anyClient, Requests.For("shop"), 1)
-				if err == nil || err.Error() != test.want {
-					t.Errorf("got the error %v, want %s", err, test.want)
-				}
-			})
+			if err == nil || err.Error() != test.want {
+				t.Errorf("got the error %v, want %s", err, test.want)
+			}
 		})
 	}
-}
-
-// The blog has held one unit for an hour, but all its others are new. That one must not raise their mean age to
-// minCulpritAge (1 s), from which the blog would be blamed for its own refusal. So the shop, which holds the most, is
-// blamed.
-func TestBurstBesideAnOldStreamIsNotBlamed(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		budget := New("test", Limit{Total: 800}, nil)
-		if err := budget.AcquireFor(anyClient, Requests.For("blog"), 1); err != nil {
-			t.Fatal(err)
-		}
-		fill(budget, "shop")
-		time.Sleep(time.Hour)
-
-		fill(budget, "blog")
-
-		const want = "upstream shop has used up its share of the node"
-		if err := budget.AcquireFor(anyClient, Requests.For("blog"), 1); err == nil || err.Error() != want {
-			t.Errorf("got the error %v, want %s", err, want)
-		}
-	})
-}
-
-// The only upstream of a node may use the whole budget. If another service then finds no room, the node is just full.
-func TestOnlyUpstreamIsNotBlamed(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		budget := New("test", Limit{Total: 800, OnlyUpstream: "shop"}, nil)
-		// More than the seven eighths of other upstreams. The bulkhead refuses "login" before the last 20 are gone.
-		if err := budget.AcquireFor(anyClient, Requests.For("shop"), 780); err != nil {
-			t.Fatal(err)
-		}
-
-		fill(budget, "login")
-
-		const want = "the node is nearly full"
-		if err := budget.AcquireFor(anyClient, Requests.For("login"), 1); err == nil || err.Error() != want {
-			t.Errorf("got the error %v, want %s", err, want)
-		}
-	})
 }
 
 // After a reload, more can be in use than the new limit allows. The threshold of the bulkhead squares what is free, so
