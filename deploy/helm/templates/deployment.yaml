@@ -1,6 +1,10 @@
 {{- $config := include "gateway-pro.config" . | fromYaml }}
 {{- $stateVolume := include "gateway-pro.stateVolume" . }}
-{{- $scheme := include "gateway-pro.scheme" . | upper -}}
+{{- /* An overloaded pod is slow to accept connections on the port http. The kubelet cannot reach a loopback address. */}}
+{{- $probed := "port: admin, scheme: HTTP" }}
+{{- if regexMatch "^(localhost|127\\..*|::1)$" (toString $config.admin.host) }}
+  {{- $probed = print "port: http, scheme: " (include "gateway-pro.scheme" . | upper) }}
+{{- end -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -71,19 +75,19 @@ spec:
             - secretRef: {name: {{ include "gateway-pro.secret" . }}}
             {{- with .Values.envFrom }}{{ toYaml . | nindent 12 }}{{ end }}
           startupProbe:
-            httpGet: {path: /health, port: http, scheme: {{ $scheme }}}
+            httpGet: {path: /health, {{ $probed }}}
             periodSeconds: 1
             failureThreshold: 30
           livenessProbe:
-            httpGet: {path: /health, port: http, scheme: {{ $scheme }}}
+            httpGet: {path: /health, {{ $probed }}}
             periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /ready, {{ $probed }}}
+            periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 3
-          readinessProbe:
-            httpGet: {path: /ready, port: http, scheme: {{ $scheme }}}
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 2
           lifecycle:
             # The pod serves requests until load balancers have noticed that it is terminating.
             preStop: {sleep: {seconds: 5}}

@@ -141,11 +141,29 @@ config:
 	listenerKeys := regexp.MustCompile(`(?m)^  (host|port|bind): .*`)
 	toFreeLocalPorts := strings.NewReplacer("0.0.0.0", "127.0.0.1", "8080", "0", "9901", "0", "7946", "0")
 
-	for name, values := range map[string]string{"plain": "", "TLS": tlsValues(t)} {
-		t.Run(name, func(t *testing.T) {
+	// The probes avoid the data port if they can. An overloaded pod is slow to accept connections there, so it would be
+	// restarted, and all pods would leave the Service at once.
+	const hiddenAdminPort = "config: {admin: {host: 127.0.0.1}}"
+	tests := []struct {
+		name          string
+		values        []string
+		scheme        string // of the data port
+		wantProbePort string
+	}{
+		{name: "plain", scheme: "http", wantProbePort: "admin"},
+		{name: "TLS", values: []string{tlsValues(t)}, scheme: "https", wantProbePort: "admin"},
+		{
+			name:          "TLS and an admin port on loopback",
+			values:        []string{tlsValues(t), hiddenAdminPort},
+			scheme:        "https",
+			wantProbePort: "http",
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 
-			chart := render(t, values, monitoredNodeWithoutPeers)
+			chart := render(t, append(test.values, monitoredNodeWithoutPeers)...)
 			_, container := chart.pod(t)
 			variables := chart.secret()
 			variables["POD_IP"] = "127.0.0.1" // the address that it advertises for gossip
@@ -161,19 +179,20 @@ config:
 			}
 			const noToken = ""
 
+			probedAddr := map[string]string{"http": dataAddr, "admin": adminAddr}[test.wantProbePort]
 			for probe, path := range map[*corev1.Probe]string{
 				container.StartupProbe:   "/health",
 				container.LivenessProbe:  "/health",
 				container.ReadinessProbe: "/ready",
 			} {
-				if probe.HTTPGet.Path != path || probe.HTTPGet.Port.StrVal != "http" {
-					t.Errorf("got the probe %+v, want %s on the port http", probe.HTTPGet, path)
+				if probe.HTTPGet.Path != path || probe.HTTPGet.Port.StrVal != test.wantProbePort {
+					t.Errorf("got the probe %+v, want %s on the port %s", probe.HTTPGet, path, test.wantProbePort)
 				}
-				expectStatus(string(probe.HTTPGet.Scheme)+"://"+dataAddr+path, noToken, 200)
+				expectStatus(string(probe.HTTPGet.Scheme)+"://"+probedAddr+path, noToken, 200)
 			}
 
 			// The public port serves the chart's default route, but nothing about the gateway itself.
-			data := string(container.ReadinessProbe.HTTPGet.Scheme) + "://" + dataAddr
+			data := test.scheme + "://" + dataAddr
 			expectStatus(data+"/api/status", noToken, 200)
 			expectStatus(data+"/metrics", noToken, 404)
 			expectStatus(data+"/docs", noToken, 404)
