@@ -8,7 +8,7 @@
 // unless it has a usable cached answer.
 //
 // A stale answer lets a user pass who may have logged out, so it is only for an outage of the service. The gateway's
-// own limits are not an outage, because that user can reach them.
+// own limits and its lack of CPU are not an outage, because that user can cause them.
 //
 // Most of its tests are in tests/node/access.
 package forwardauth
@@ -236,7 +236,7 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 		return Answer{}, abandoned, err
 	}
 
-	if call.WasSent && errors.Is(err, proxy.ErrTimeout) {
+	if call.WasSent && !call.HasLagged && errors.Is(err, proxy.ErrTimeout) {
 		s.hang.recordTimeout(began, s.now())
 	}
 
@@ -256,6 +256,8 @@ func outcomeOf(call *proxy.Result, err error) outcome {
 		return outage // the service has no address, or its breaker is open
 	case errors.Is(err, proxy.ErrTimeout) && call.Waited > 0:
 		return heldBack // the queue for a connection has taken a part of timeout_ms
+	case call.HasLagged:
+		return heldBack // clients share the node's CPU too
 	case call.HasUpstreamFailed:
 		return outage
 	case call.WasSent:

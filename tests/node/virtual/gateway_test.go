@@ -49,6 +49,8 @@ type bubble struct {
 
 	// dialErr makes all new connections to upstreams fail, unless it is nil. It can be set at any time.
 	dialErr atomic.Pointer[syscall.Errno]
+	// lag is the lag by which the gateways judge the timeouts of upstreams, in nanoseconds. It can be set at any time.
+	lag atomic.Int64
 
 	received atomic.Int64 // requests to the upstream
 	upstream *pipes.Listener
@@ -87,6 +89,8 @@ func (b *bubble) dialUpstream(ctx context.Context, network, addr string) (net.Co
 	}
 	return b.upstream.Dial(ctx, network, addr)
 }
+
+func (b *bubble) longestLag(time.Duration) time.Duration { return time.Duration(b.lag.Load()) }
 
 // startRedis starts a fake Redis, which all gateways that start later share.
 func (b *bubble) startRedis() *fakeredis.Server {
@@ -175,7 +179,7 @@ func (g *gateway) buildPipeline(cfg *config.Config, registry *prometheus.Registr
 	g.limiter = limiter.New(options)
 	jwtKeys := keys.New(keys.Options{Log: log, Registerer: registry})
 	g.limits = limits.NewEnforcer(g.limiter, nil, nil, log, time.Now)
-	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Dial: g.dialUpstream})
+	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Dial: g.dialUpstream, Lag: g.longestLag})
 	responses := cache.New(cache.Options{
 		MaxBytes:      cfg.Server.MaxCacheBytes,
 		IsClientError: pipeline.IsClientError,

@@ -206,6 +206,23 @@ routes: [{path: "/*", respond: {}}]
 			wantStatus: 503,
 		},
 		{
+			name: "the call times out while the node is short of CPU",
+			prepare: func(l *logout) {
+				l.lag.Store(int64(time.Second))
+				l.service.answerPageWith(hang)
+			},
+			wantStatus: 503,
+		},
+		{
+			name: "four addresses use all connections after a timeout that the node's lag explains",
+			prepare: func(l *logout) {
+				l.lag.Store(int64(time.Second))
+				l.get("/?delay=500ms")
+				l.occupy(2, 5, "500ms")
+			},
+			wantStatus: 503,
+		},
+		{
 			name:       "the node has no file descriptor left",
 			prepare:    func(l *logout) { l.dialErr.Store(new(syscall.EMFILE)) },
 			wantStatus: 503,
