@@ -6,9 +6,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
 // This file gives the tests in package node_test access to internals.
+
+// Snapshot returns the configuration in use.
+func (n *Node) Snapshot() *routes.Snapshot { return n.pipeline.Snapshot() }
 
 // BreakRoute makes the steps of a route panic.
 func (n *Node) BreakRoute(i int) { n.pipeline.Snapshot().Routes[i].Limits.All = []*limits.Limit{nil} }

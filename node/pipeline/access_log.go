@@ -37,7 +37,7 @@ func AccessLogFields() []string {
 
 // writeAccessLog writes one line, if the configuration asks for it. A new field must be added to [AccessLogFields].
 func (req *request) writeAccessLog(status int, took time.Duration) {
-	settings := &req.snapshot.Config.Log
+	settings := &req.settings.Log
 	isSkippedProbe := req.outcome.isProbe && settings.SkipProbes
 	if !settings.LogsAccess(status, rand.Float64) || isSkippedProbe {
 		return

@@ -26,7 +26,7 @@ func benchmarkRequest() *request {
 
 	req := &request{
 		pipeline:  &Pipeline{options: Options{AccessLog: accessLog}},
-		snapshot:  &routes.Snapshot{Config: &cfg},
+		settings:  &routes.Settings{Log: cfg.Log},
 		http:      &fasthttp.RequestCtx{},
 		span:      new(telemetry.Tracing).Start(&fasthttp.RequestHeader{}, false),
 		id:        newRequestID(),

@@ -98,7 +98,7 @@ func (req *request) preview() {
 	if req.limits.HasCostInBody() {
 		askForPlainBody(exchange)
 	}
-	if req.dryRun.auth.IsForAPIKey() && !req.snapshot.Config.APIKeyAuth.Forward {
+	if req.dryRun.auth.IsForAPIKey() && !req.settings.APIKeyAuth.Forward {
 		exchange.Remove = append(exchange.Remove, fasthttp.HeaderAuthorization) // a real API key would be removed too
 	}
 

@@ -44,7 +44,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 		Remove:   req.credentials.headersToHideFromService(req.route, &req.principal),
 		Verifier: req.snapshot.Verifier,
 		OnStart: func(exchange *proxy.Exchange) error {
-			tracing := req.snapshot.Tracing
+			tracing := req.settings.Tracing
 			exchange.RequestID = req.id
 			exchange.Tracer = tracing.Tracer()
 			exchange.Trace = tracing.Propagated(req.span)

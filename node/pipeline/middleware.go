@@ -66,7 +66,7 @@ func (req *request) runMiddleware() (err error) {
 		ID:              req.id,
 		Span:            req.span,
 		Principal:       req.principal,
-		IdentityHeaders: req.snapshot.IdentityHeaders,
+		IdentityHeaders: req.settings.IdentityHeaders,
 		HasCache:        req.route.Cache != nil,
 		RouteName:       req.route.Label,
 		Params:          req.route.Params.For(req.Path),
@@ -145,7 +145,7 @@ func (req *request) ReserveRequest(size int) error {
 func (req *request) ReserveResponse(size int) error {
 	if size > req.admission.reservable() {
 		return problem.Internal.Because("a middleware reads a response that is too large; %s is %d, "+
-			"and one client can use a quarter of it", maxBuffered, req.snapshot.Config.Server.MaxBufferedBytes)
+			"and one client can use a quarter of it", maxBuffered, req.settings.Server.MaxBufferedBytes)
 	}
 	return req.admission.reserveMemory(size)
 }

@@ -24,7 +24,7 @@ func (req *request) Value(name reqvalue.Name) string {
 	if header.Same(name.Field, "X-Request-Id") {
 		return req.id
 	}
-	if !header.IsOneOf([]byte(name.Field), req.snapshot.IdentityHeaders) {
+	if !header.IsOneOf([]byte(name.Field), req.settings.IdentityHeaders) {
 		return req.readValue(name)
 	}
 
@@ -81,7 +81,7 @@ func (req *request) readValue(name reqvalue.Name) string {
 	case reqvalue.Header:
 		return string(req.http.Request.Header.Peek(name.Field))
 	case reqvalue.Claim:
-		return req.principal.Claim(slices.Index(req.snapshot.Limits.Claims, name.Field))
+		return req.principal.Claim(slices.Index(req.settings.Claims, name.Field))
 	case reqvalue.Query:
 		return req.credentials.parameter(req.Query, name.Field)
 	case reqvalue.Cookie:
