@@ -28,7 +28,7 @@ func (req *request) bulkheadAtAdmission() string {
 
 // enterBulkhead counts the request for the upstream of its route, unless it is counted already.
 func (req *request) enterBulkhead() error {
-	return req.admission.countFor(budget.Requests.For(req.route.Bulkhead))
+	return req.admission.CountFor(budget.Requests.For(req.route.Bulkhead))
 }
 
 // countAsStream moves a WebSocket or an event stream to the share for the streams of its upstream, or replaces it with
@@ -49,16 +49,10 @@ func (req *request) countAsStream() {
 		return
 	}
 
-	if err := req.admission.countFor(budget.Streams.For(req.admission.upstream)); err != nil {
+	if err := req.admission.CountAsStream(); err != nil {
 		req.outcome.isDiscarded = true
 		req.respondWithError(err) // closes an event stream; startWebSocket closes a tunnel
 	}
-}
-
-// isFromBulkhead reports whether a bulkhead has caused err.
-func isFromBulkhead(err error) bool {
-	_, ok := errors.AsType[*budget.BulkheadError](err)
-	return ok
 }
 
 // culpritOf returns the [budget.BulkheadError.Culprit] in err, or the zero Share if a bulkhead has not caused it.
@@ -67,4 +61,9 @@ func culpritOf(err error) budget.Share {
 		return full.Culprit
 	}
 	return budget.Share{}
+}
+
+// AdmitBackground implements [cache.Admitter].
+func (req *request) AdmitBackground() (release func(), ok bool) {
+	return req.pipeline.budgets.AdmitBackground(req.route)
 }

@@ -34,7 +34,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 
 	req.limits.RemoveRepeatedKeys()
 
-	countedFor := req.admission.countedFor
+	countedFor := req.admission.CountedFor()
 	question := forwardauth.Question{
 		Header:   &req.http.Request.Header,
 		Method:   req.Method,
@@ -51,7 +51,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 			exchange.Injector = tracing.Injector()
 
 			// Many routes can wait for this service, so meanwhile, the request counts for the service's bulkhead.
-			return req.admission.countFor(budget.Requests.For(service.Upstream().Name()))
+			return req.admission.CountFor(budget.Requests.For(service.Upstream().Name()))
 		},
 	}
 
@@ -82,7 +82,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 	if req.service.User.User != "" {
 		req.principal = req.service.User
 	}
-	if err := req.admission.countFor(countedFor); err != nil {
+	if err := req.admission.CountFor(countedFor); err != nil {
 		return false, err
 	}
 	return false, req.checkUserBlock(req.principal.User)

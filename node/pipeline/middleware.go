@@ -8,6 +8,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/admission"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -133,7 +134,7 @@ func (req *request) ReadBody() ([]byte, error) { return req.body.readForMiddlewa
 
 // ReserveRequest implements [middleware.Gateway].
 func (req *request) ReserveRequest(size int) error {
-	err := req.admission.reserveForRequest(size)
+	err := req.admission.ReserveForRequest(size)
 	if err != nil {
 		req.outcome.hasFailed = true
 	}
@@ -143,11 +144,11 @@ func (req *request) ReserveRequest(size int) error {
 // ReserveResponse implements [middleware.Gateway]. If the response exceeds a client's whole share of
 // server.max_buffered_bytes, the error is a 500 and not a 503, because a retry would not help.
 func (req *request) ReserveResponse(size int) error {
-	if size > req.admission.reservable() {
+	if size > req.admission.Reservable() {
 		return problem.Internal.Because("a middleware reads a response that is too large; %s is %d, "+
-			"and one client can use a quarter of it", maxBuffered, req.settings.Server.MaxBufferedBytes)
+			"and one client can use a quarter of it", admission.MaxBuffered, req.settings.Server.MaxBufferedBytes)
 	}
-	return req.admission.reserveMemory(size)
+	return req.admission.ReserveMemory(size)
 }
 
 // StopBody implements [middleware.Gateway].

@@ -1,4 +1,4 @@
-package pipeline
+package admission
 
 import (
 	"net/netip"
@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
 // backgroundShare divides the node's capacity to get the limit for all background fetches of the cache.
@@ -20,18 +21,17 @@ type backgroundFetches struct {
 	running budget.Budget // its bulkhead is for routes, by their labels, which a reload keeps
 }
 
-// AdmitBackground implements [cache.Admitter]. A background fetch outlives its request, so it counts as another request
-// in progress.
+// AdmitBackground admits a background fetch of the cache. It outlives its request, so it counts as another request in
+// progress. If ok is true, the caller must call release when the fetch has ended.
 //
 // While an upstream hangs, each stale response leaves a fetch behind. So that its clients are still served then, these
 // fetches get only a quarter of the node's capacity. Each route has a bulkhead in that quarter, so that the others are
 // still revalidated, even if they have the same upstream.
-func (req *request) AdmitBackground() (release func(), ok bool) {
-	// Copy these, because another request may reuse req before the fetch ends.
-	inflight := req.pipeline.budgets.inflight
-	fetches := &req.pipeline.budgets.background
-	route := budget.Requests.For(req.route.Label)
-	upstream := budget.Requests.For(req.route.Bulkhead)
+func (b *Budgets) AdmitBackground(r *routes.Route) (release func(), ok bool) {
+	inflight := b.inflight
+	fetches := &b.background
+	route := budget.Requests.For(r.Label)
+	upstream := budget.Requests.For(r.Bulkhead)
 
 	// The client does not wait for the fetch, so the fetch must not count toward its max_in_flight_per_client.
 	var noClient netip.Addr
@@ -58,8 +58,8 @@ func (req *request) AdmitBackground() (release func(), ok bool) {
 	}, true
 }
 
-// clientRequests returns how many of the requests in progress are not background fetches.
-func (b *budgets) clientRequests() int {
+// ClientRequests returns how many of the requests in progress are not background fetches.
+func (b *Budgets) ClientRequests() int {
 	b.background.mu.Lock()
 	defer b.background.mu.Unlock()
 	return b.inflight.Used() - b.background.running.Used()
