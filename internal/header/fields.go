@@ -201,3 +201,16 @@ func CopyTrailers(from, to *fasthttp.ResponseHeader) {
 		}
 	}
 }
+
+// FirstCookie returns the value of the first cookie with a name, and how many cookies have that name.
+func FirstCookie(h *fasthttp.RequestHeader, name string) (first []byte, count int) {
+	for pair := range bytes.SplitSeq(Cookies(h), []byte(";")) {
+		if value, ok := CookieValue(pair, name); ok {
+			count++
+			if count == 1 {
+				first = value
+			}
+		}
+	}
+	return first, count
+}

@@ -41,7 +41,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 		URI:      req.Path + req.Query,
 		Client:   req.proxyClient(),
 		Identity: req.principal.Headers,
-		Remove:   req.credentials.headersToHideFromService(req.route, &req.principal),
+		Remove:   req.credentials.HeadersToHideFromService(req.route, &req.principal),
 		Verifier: req.snapshot.Verifier,
 		OnStart: func(exchange *proxy.Exchange) error {
 			tracing := req.settings.Tracing

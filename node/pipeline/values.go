@@ -83,9 +83,9 @@ func (req *request) readValue(name reqvalue.Name) string {
 	case reqvalue.Claim:
 		return req.principal.Claim(slices.Index(req.settings.Claims, name.Field))
 	case reqvalue.Query:
-		return req.credentials.parameter(req.Query, name.Field)
+		return req.credentials.Parameter(req.Query, name.Field)
 	case reqvalue.Cookie:
-		value, _ := firstCookie(&req.http.Request.Header, name.Field)
+		value, _ := header.FirstCookie(&req.http.Request.Header, name.Field)
 		return string(value)
 	}
 	return ""
@@ -99,7 +99,7 @@ func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
 		host, _ := header.SplitHost(value)
 		value = strings.TrimSuffix(host, ".")
 	}
-	return value, req.credentials.isForSecrets(name)
+	return value, req.credentials.IsForSecrets(name)
 }
 
 // RemoveRepeated implements [limits.Values].
@@ -122,7 +122,7 @@ func (req *request) RemoveRepeated(name reqvalue.Name) {
 		req.Query = reqvalue.EscapeSemicolons(req.Query, name.Field)
 
 	case reqvalue.Cookie:
-		if value, count := firstCookie(h, name.Field); count > 1 {
+		if value, count := header.FirstCookie(h, name.Field); count > 1 {
 			others := header.WithoutCookie(header.Cookies(h), name.Field)
 			line := []byte(name.Field + "=" + string(value) + "; " + string(others))
 			header.Del(h, fasthttp.HeaderCookie)
@@ -132,7 +132,7 @@ func (req *request) RemoveRepeated(name reqvalue.Name) {
 }
 
 // APIKeys implements [limits.Values].
-func (req *request) APIKeys() []byte { return req.credentials.encodeAPIKeys(req.Query) }
+func (req *request) APIKeys() []byte { return req.credentials.EncodeAPIKeys(req.Query) }
 
 // hashForwardedValues returns a hash of the request values, such as {user}, that the route's rewrite and header rules
 // send to the upstream. The response can depend on them, so the hash is part of the cache key. The values themselves

@@ -1,4 +1,4 @@
-package pipeline
+package credentials
 
 import (
 	"bufio"
@@ -6,17 +6,20 @@ import (
 	"testing"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
 // It is not parallel, because allocations are counted for the whole process.
 func TestReadingCredentialsDoesNotAllocate(t *testing.T) {
-	pipeline, _ := newTestPipeline(t, `
-jwt: {secret: a-secret-that-only-the-tests-use-0123456}
-jwt_cookie: session
-jwt_query: access_token
-routes: [{path: /, auth_required: true, respond: {}}]`)
+	snapshot := &routes.Snapshot{Settings: &routes.Settings{
+		APIKeyAuth: config.Default().APIKeyAuth,
+		JWTCookie:  "session",
+		JWTQuery:   "access_token",
+	}}
+	route := &routes.Route{Config: &config.Route{AuthRequired: true}}
 
-	route := pipeline.Snapshot().Routes[0]
 	header := &fasthttp.RequestHeader{}
 	raw := "GET / HTTP/1.1\r\n" +
 		"Host: a\r\n" +
@@ -29,11 +32,11 @@ routes: [{path: /, auth_required: true, respond: {}}]`)
 		t.Fatal(err)
 	}
 
-	var reader credentials
-	reader.begin(header, pipeline.Snapshot(), "")
+	var reader Set
+	reader.Begin(header, snapshot, "")
 
-	// The measurement means something only if read finds all three.
-	got, err := reader.read(route)
+	// The measurement means something only if Read finds all three.
+	got, err := reader.Read(route)
 	hasAll := string(got.Authorization) == "Bearer x.y.z" &&
 		string(got.APIKey) == "the-key" &&
 		string(got.Cookie) == "token"
@@ -42,8 +45,8 @@ routes: [{path: /, auth_required: true, respond: {}}]`)
 	}
 
 	readAll := func() {
-		reader.begin(header, pipeline.Snapshot(), "?a=1&b=2")
-		_, _ = reader.read(route)
+		reader.Begin(header, snapshot, "?a=1&b=2")
+		_, _ = reader.Read(route)
 	}
 	if n := testing.AllocsPerRun(100, readAll); n > 0 {
 		t.Errorf("got %g allocations, want none", n)
