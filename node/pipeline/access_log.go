@@ -101,8 +101,8 @@ func (req *request) writeAccessLog(status int, took time.Duration) {
 	if limitName != "" {
 		line = line.Str("limit_name", limitName).Str("limit_key", telemetry.Sanitize(limitKey))
 	}
-	if req.outcome.upstream.MissedRetry && req.body.whyNotKept != "" {
-		line = line.Str("no_retry", req.body.whyNotKept)
+	if req.outcome.upstream.MissedRetry && req.body.WhyNotKept() != "" {
+		line = line.Str("no_retry", req.body.WhyNotKept())
 	}
 	if err := req.loggedError(); err != nil {
 		line = line.Str("error", telemetry.Sanitize(err.Error()))
@@ -190,7 +190,7 @@ func (req *request) bodySizes() (in, out int64) {
 		return tunnel.BytesTransferred()
 	}
 
-	in = req.body.bytesReceived()
+	in = req.body.BytesReceived()
 	out = req.exchange.BytesSent
 	if out == 0 {
 		out = int64(req.response.bufferedSize())

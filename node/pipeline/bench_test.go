@@ -54,7 +54,7 @@ func benchmarkRequest() *request {
 			},
 		}},
 	}
-	req.body.begin(&req.http.Request)
+	req.body.Begin(&req.http.Request)
 	req.response.http = req.http
 	return req
 }

@@ -58,7 +58,7 @@ func (req *request) isCutOff() bool {
 
 	// Each stream breaks off at some point, such as the upstream's next restart, or the deadline of a gRPC client. And
 	// a client that is still sending can make the upstream break off, which would let a stranger cause 502s.
-	isStream := req.response.isEventStream() || req.grpc != "" || req.body.isUnread()
+	isStream := req.response.isEventStream() || req.grpc != "" || req.body.IsUnread()
 	return !isStream
 }
 
@@ -83,14 +83,15 @@ func (req *request) errorCode() string {
 }
 
 // hasGivenUp reports whether the client has left because the response took too long. status is the result of
-// [request.statusForClient]. On a route without a timeout, such as one for long polls, clients are expected to leave.
-func (req *request) hasGivenUp(status int, took time.Duration) bool {
+// [request.statusForClient], and inBody is the part of took in which the gateway has waited for the request body. On a
+// route without a timeout, such as one for long polls, clients are expected to leave.
+func (req *request) hasGivenUp(status int, took, inBody time.Duration) bool {
 	if status != problem.ClientClosedRequest.Status || req.route == nil {
 		return false
 	}
 
 	// A client causes its own wait if it exceeds a limit that has a queue, or if it uploads slowly.
-	waited := took - req.outcome.waited - req.body.waited
+	waited := took - req.outcome.waited - inBody
 	hasTimeout := req.route.Config.TimeoutMS != check.Unlimited("timeout_ms")
 
 	return waited >= minPatience && hasTimeout

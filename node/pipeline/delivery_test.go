@@ -52,9 +52,8 @@ func TestClientHasGivenUpOnlyAfterWaitingForTheUpstream(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			req := &request{route: test.route}
 			req.outcome.waited = test.inQueue
-			req.body.waited = test.inBody
 
-			if got := req.hasGivenUp(test.status, test.took); got != test.wantGivenUp {
+			if got := req.hasGivenUp(test.status, test.took, test.inBody); got != test.wantGivenUp {
 				t.Errorf("got %t, want %t", got, test.wantGivenUp)
 			}
 		})

@@ -45,7 +45,7 @@ func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, creden
 	defer req.cancel()
 
 	if invalid != nil {
-		req.respondWithError(explainReadError(invalid, cfg))
+		req.respondWithError(req.settings.ExplainReadError(invalid))
 	} else if err := req.process(); err != nil {
 		req.respondWithError(err)
 	}

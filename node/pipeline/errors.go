@@ -6,8 +6,6 @@ import (
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
-	"github.com/go-api-gateway-pro/gateway/internal/setting"
-	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -67,19 +65,4 @@ func allowedMethods(err error) string {
 		return strings.Join(method.Allow, ", ")
 	}
 	return "GET, HEAD"
-}
-
-// explainReadError adds the name and value of the exceeded setting to an error from reading a request. Package server,
-// which returns these errors, does not know the configuration.
-func explainReadError(err error, c *config.Server) error {
-	switch {
-	case errors.Is(err, problem.TooManyConnections):
-		return problem.TooManyConnections.Because("%s is %d",
-			setting.Path("server.max_connections_per_client"), c.MaxConnectionsPerClient)
-	case err == problem.HeadersTooLarge: //nolint:errorlint // a wrapped error already names its setting
-		return problem.HeadersTooLarge.Because("%s is %d", setting.Path("server.max_header_bytes"), c.MaxHeaderBytes)
-	case errors.Is(err, problem.RequestTimeout):
-		return problem.RequestTimeout.Because("%s is %d", setting.Path("server.read_timeout_ms"), c.ReadTimeoutMS)
-	}
-	return err
 }

@@ -130,7 +130,7 @@ func (req *request) CheckUser(name string) error {
 }
 
 // ReadBody implements [middleware.Gateway].
-func (req *request) ReadBody() ([]byte, error) { return req.body.readForMiddleware(&req.admission) }
+func (req *request) ReadBody() ([]byte, error) { return req.body.ReadForMiddleware(&req.admission) }
 
 // ReserveRequest implements [middleware.Gateway].
 func (req *request) ReserveRequest(size int) error {

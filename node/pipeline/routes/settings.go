@@ -1,7 +1,10 @@
 package routes
 
 import (
+	"errors"
+
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
@@ -57,4 +60,21 @@ func (s *Settings) AcceptsBasic(route *Route) bool {
 	}
 	accepts, _ := route.AcceptsKeys()
 	return accepts
+}
+
+// ExplainReadError adds the name and value of the exceeded setting to an error from reading a request. Package server,
+// which returns these errors, does not know the configuration.
+func (s *Settings) ExplainReadError(err error) error {
+	c := &s.Server
+
+	switch {
+	case errors.Is(err, problem.TooManyConnections):
+		return problem.TooManyConnections.Because("%s is %d",
+			setting.Path("server.max_connections_per_client"), c.MaxConnectionsPerClient)
+	case err == problem.HeadersTooLarge: //nolint:errorlint // a wrapped error already names its setting
+		return problem.HeadersTooLarge.Because("%s is %d", setting.Path("server.max_header_bytes"), c.MaxHeaderBytes)
+	case errors.Is(err, problem.RequestTimeout):
+		return problem.RequestTimeout.Because("%s is %d", setting.Path("server.read_timeout_ms"), c.ReadTimeoutMS)
+	}
+	return err
 }

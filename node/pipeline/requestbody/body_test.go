@@ -1,4 +1,4 @@
-package pipeline
+package requestbody
 
 import (
 	"net"
@@ -23,7 +23,7 @@ func TestSmallChunksDoNotDelayOthers(t *testing.T) {
 	defer conn.Close()
 
 	const chunks = 1000 // of one byte
-	body := requestBody{
+	body := Body{
 		source:    iotest.OneByteReader(strings.NewReader(strings.Repeat("a", chunks))),
 		request:   &fasthttp.Request{},
 		conn:      &server.Conn{Conn: conn},
