@@ -14,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/response"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
@@ -131,7 +132,7 @@ func (req *request) recordRefusal(status int, took time.Duration) {
 		return
 	}
 
-	p := problemOf(err)
+	p := response.ProblemOf(err)
 	kind := refusal.Kind{Route: req.label, Code: req.errorCode()}
 
 	describe := func() refusal.Refusal {
@@ -143,7 +144,7 @@ func (req *request) recordRefusal(status int, took time.Duration) {
 		culprit := culpritOf(err)
 		_, limitKey := req.limits.RejectedBy()
 		customer, reason := req.limits.RejectionInWords()
-		if req.response.serviceError != nil {
+		if req.response.IsRejectedByService() {
 			reason = "denied by the authorization service"
 		}
 
@@ -178,7 +179,7 @@ func (req *request) loggedError() error {
 	}
 
 	err := cmp.Or(req.failure(), req.exchange.BodyErr)
-	if err == nil && req.conn.IsResponseIncomplete(req.response.header()) {
+	if err == nil && req.conn.IsResponseIncomplete(req.response.Header()) {
 		return proxy.ErrIncomplete
 	}
 	return err
@@ -193,7 +194,7 @@ func (req *request) bodySizes() (in, out int64) {
 	in = req.body.BytesReceived()
 	out = req.exchange.BytesSent
 	if out == 0 {
-		out = int64(req.response.bufferedSize())
+		out = int64(req.response.BufferedSize())
 	}
 	return in, out
 }

@@ -55,7 +55,7 @@ func benchmarkRequest() *request {
 		}},
 	}
 	req.body.Begin(&req.http.Request)
-	req.response.http = req.http
+	req.response.Begin(req.http, req.conn, req.settings, req.id, "")
 	return req
 }
 
@@ -71,17 +71,15 @@ func BenchmarkAccessLine(b *testing.B) {
 // BenchmarkResponseHeaders sets the headers of the gateway on a response of an upstream.
 func BenchmarkResponseHeaders(b *testing.B) {
 	req := benchmarkRequest()
-	cors := routes.NewCORS(config.CORS{AllowOrigins: []string{"https://app.example"}})
-	header := &req.http.Response.Header
-	const hasCORS, hasRateLimits, isPreflight = true, true, false
+	req.response.UseCORS(routes.NewCORS(config.CORS{AllowOrigins: []string{"https://app.example"}}))
+	h := &req.http.Response.Header
+	const isPreflight = false
 
 	b.ReportAllocs()
 	for b.Loop() {
-		header.Reset()
-		header.Set("Content-Type", "application/json")
-		header.Set("Cache-Control", "no-store")
-		deleteOwnHeaders(header, hasCORS, hasRateLimits)
-		cors.Apply(originOf(&req.http.Request.Header), header, isPreflight)
-		req.limits.SetHeaders(header, req.limits.IsUpstreamTighter(header))
+		h.Reset()
+		h.Set("Content-Type", "application/json")
+		h.Set("Cache-Control", "no-store")
+		req.response.SetOwnHeaders(&req.limits, nil, isPreflight)
 	}
 }

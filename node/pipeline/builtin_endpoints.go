@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/openapi"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/response"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/node/server"
@@ -79,7 +80,7 @@ func (p *Pipeline) AdminHandlers() map[string]fiber.Handler {
 				return nil
 			}
 
-			visible := problemOf(err)
+			visible := response.ProblemOf(err)
 			if visible.Status >= fiber.StatusInternalServerError {
 				p.options.Log.Error().Err(err).Str("path", path).Msg("built-in endpoint failed")
 			}

@@ -37,8 +37,8 @@ func (req *request) enterBulkhead() error {
 // The response decides what a stream is. If the request did, clients of a service that hangs could fill both shares.
 func (req *request) countAsStream() {
 	resp := &req.response
-	isWebSocket := resp.header().StatusCode() == fasthttp.StatusSwitchingProtocols
-	isEventStream := resp.hasBodyStream() && resp.isEventStream()
+	isWebSocket := resp.Header().StatusCode() == fasthttp.StatusSwitchingProtocols
+	isEventStream := resp.HasBodyStream() && resp.IsEventStream()
 	if !isWebSocket && !isEventStream {
 		return
 	}

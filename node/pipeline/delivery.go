@@ -8,6 +8,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/response"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
@@ -34,11 +35,11 @@ func (req *request) checkClientIsWaiting() {
 // refusals that the response itself reports, that is a response which came too late, or which the upstream or an
 // operator has cut off.
 func (req *request) failure() error {
-	if err := cmp.Or(req.response.failure(), req.caller.whyEnded()); err != nil {
+	if err := cmp.Or(req.response.Failure(), req.caller.whyEnded()); err != nil {
 		return err
 	}
 
-	status := req.response.status()
+	status := req.response.Status()
 	switch {
 	case status >= fasthttp.StatusInternalServerError:
 		return nil // its status says enough
@@ -58,26 +59,26 @@ func (req *request) isCutOff() bool {
 
 	// Each stream breaks off at some point, such as the upstream's next restart, or the deadline of a gRPC client. And
 	// a client that is still sending can make the upstream break off, which would let a stranger cause 502s.
-	isStream := req.response.isEventStream() || req.grpc != "" || req.body.IsUnread()
+	isStream := req.response.IsEventStream() || req.grpc != "" || req.body.IsUnread()
 	return !isStream
 }
 
 // statusForClient returns the status of the response, or 499 if that came too late, or 502 if it was cut off, or
 // 401 or 403 if its caller was shut out.
 func (req *request) statusForClient() int {
-	if err := req.failure(); err != nil && req.response.failure() == nil {
-		return problemOf(err).Status
+	if err := req.failure(); err != nil && req.response.Failure() == nil {
+		return response.ProblemOf(err).Status
 	}
-	return req.response.status()
+	return req.response.Status()
 }
 
 // errorCode returns the code of the [request.failure], such as "rate-limited", or "" if there is none.
 func (req *request) errorCode() string {
-	if req.response.serviceError != nil {
+	if req.response.IsRejectedByService() {
 		return "denied"
 	}
 	if err := req.failure(); err != nil {
-		return problemOf(err).Code
+		return response.ProblemOf(err).Code
 	}
 	return ""
 }

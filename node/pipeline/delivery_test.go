@@ -66,9 +66,8 @@ func TestLateErrorKeepsItsStatus(t *testing.T) {
 	t.Parallel()
 	for status, want := range map[int]int{200: 499, 404: 499, 500: 500, 503: 503} {
 		req := &request{caller: &caller{}}
-		req.response.http = &fasthttp.RequestCtx{}
-		req.response.target = &req.response.http.Response
-		req.response.target.SetStatusCode(status)
+		req.response.Begin(&fasthttp.RequestCtx{}, nil, &routes.Settings{}, "id", "")
+		req.response.Target().SetStatusCode(status)
 		req.outcome.hasClientLeft = true
 
 		if got := req.statusForClient(); got != want {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/response"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
@@ -53,13 +54,13 @@ func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, creden
 
 	run.Route = req.route
 	run.Label = req.label
-	run.Status = req.response.status()
+	run.Status = req.response.Status()
 	run.User = req.principal.User
 	run.Plan = req.limits.Plan()
 	run.Limits = req.limits.Checks()
-	run.Err = req.response.err
+	run.Err = req.response.Err()
 	if run.Err != nil {
-		run.Code = problemOf(run.Err).Code
+		run.Code = response.ProblemOf(run.Err).Code
 	}
 	if run.auth.SkippedSignature {
 		req.assumes("the signature of the token is valid")
@@ -94,7 +95,7 @@ func (req *request) preview() {
 	req.assumes("the upstream is available, and responds with 200")
 
 	exchange := &req.exchange
-	req.fillExchange(exchange, &req.http.Request, req.response.target)
+	req.fillExchange(exchange, &req.http.Request, req.response.Target())
 	if req.limits.HasCostInBody() {
 		askForPlainBody(exchange)
 	}

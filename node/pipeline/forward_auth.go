@@ -119,7 +119,7 @@ func (req *request) rejectWithAnswer(answer *fasthttp.Response) error {
 
 	section, url, _ := req.authServiceSettings()
 	cause := setting.Errorf("denied by the authorization service: %s is %s", section+".url", url)
-	return req.response.setServiceRejection(answer, cause)
+	return req.response.SetServiceRejection(answer, cause)
 }
 
 // authServiceSettings returns the settings of the route's authorization service, for error messages in the access log.

@@ -87,7 +87,7 @@ func (req *request) runMiddleware() (err error) {
 	// to it.
 	if err != nil {
 		req.respondWithError(err)
-		req.middleware.SetErrorHeaders(req.response.header())
+		req.middleware.SetErrorHeaders(req.response.Header())
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error)
 
 	requestCtx := req.ctx
 	req.ctx = deadline.Inherit(requestCtx, ctx)
-	req.response.divertTo(h.Response)
+	req.response.DivertTo(h.Response)
 	req.deadline = h.Deadline
 	req.cacheVariant = h.Changes
 
@@ -111,7 +111,7 @@ func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error)
 	defer func() {
 		req.outcome.middlewareTime -= req.pipeline.options.Now().Sub(start) // runMiddleware adds the whole chain
 		req.ctx = requestCtx
-		req.response.stopDiverting()
+		req.response.StopDiverting()
 		req.exchange.Response = h.Copy
 		h.Deadline = req.deadline
 	}()

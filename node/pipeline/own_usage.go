@@ -13,7 +13,7 @@ import (
 func (req *request) respondWithUsage() error {
 	req.limits.SettleLogin(limits.Result{Err: errNotALogin}) // see respondItself
 
-	resp := req.response.target
+	resp := req.response.Target()
 	resp.SetStatusCode(fasthttp.StatusOK)
 	resp.Header.SetContentType("application/json")
 	req.keepUsagePrivate() // from a middleware that caches
@@ -39,6 +39,6 @@ func (req *request) respondWithUsage() error {
 // customers.
 func (req *request) keepUsagePrivate() {
 	if req.route != nil && req.route.Config.ShowsUsage() {
-		req.response.header().Set(fasthttp.HeaderCacheControl, "no-store")
+		req.response.Header().Set(fasthttp.HeaderCacheControl, "no-store")
 	}
 }
