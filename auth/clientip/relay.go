@@ -1,6 +1,7 @@
 package clientip
 
 import (
+	"fmt"
 	"iter"
 	"net/netip"
 	"strings"
@@ -63,4 +64,28 @@ func (n Networks) ContainsAll(addrs []netip.Addr) bool {
 		}
 	}
 	return true
+}
+
+// CheckRelayed returns the first error of check for a client, and for the addresses for which it says that it forwards
+// the request.
+//
+// Behind a proxy that server.trusted_proxies lacks, every client has the private address of the proxy. So whatever that
+// address is allowed must also be allowed for the addresses in relayedFor.
+func CheckRelayed(client netip.Addr, relayedFor []netip.Addr, check func(netip.Addr) error) error {
+	if err := check(client); err != nil {
+		return err
+	}
+
+	for _, addr := range relayedFor {
+		if err := check(addr); err != nil {
+			return WithRelayAdvice(err, client, addr)
+		}
+	}
+	return nil
+}
+
+// WithRelayAdvice adds advice for the access log to a rejection that an unlisted proxy may have caused.
+func WithRelayAdvice(err error, proxy, client netip.Addr) error {
+	return fmt.Errorf("%w; %s forwards for %s: if it is a proxy, add it to server.trusted_proxies, "+
+		"and let it send X-Forwarded-For", err, proxy, client)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/callers"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/node/server"
@@ -36,7 +37,7 @@ func benchmarkRequest() *request {
 		Path:      "/api/users/1",
 		Client:    header.Forwarded{IP: netip.MustParseAddr("192.0.2.1")},
 		conn:      &server.Conn{},
-		caller:    &caller{},
+		caller:    callers.New(),
 		principal: auth.Principal{User: "alice"},
 		outcome: outcome{
 			upstream: proxy.Result{Upstream: "192.0.2.2:8080", Tries: 1},

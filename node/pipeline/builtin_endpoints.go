@@ -271,9 +271,12 @@ func describeAPIs(c fiber.Ctx) error {
 func listAPIs(c fiber.Ctx) error {
 	call := builtinCallOf(c)
 
+	client := call.request.Client.IP
+	relayedFor := call.request.RelayedFor
+
 	names := []string{}
 	for _, doc := range call.snapshot.Documents() {
-		if call.isAdmin || doc.Route == nil || checkAddressRules(&call.request, doc.Route) == nil {
+		if call.isAdmin || doc.Route == nil || doc.Route.CheckAddresses(client, relayedFor) == nil {
 			names = append(names, doc.Name)
 		}
 	}

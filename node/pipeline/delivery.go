@@ -35,7 +35,7 @@ func (req *request) checkClientIsWaiting() {
 // refusals that the response itself reports, that is a response which came too late, or which the upstream or an
 // operator has cut off.
 func (req *request) failure() error {
-	if err := cmp.Or(req.response.Failure(), req.caller.whyEnded()); err != nil {
+	if err := cmp.Or(req.response.Failure(), req.caller.WhyEnded()); err != nil {
 		return err
 	}
 

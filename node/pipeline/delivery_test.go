@@ -8,6 +8,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/callers"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
@@ -65,7 +66,7 @@ func TestClientHasGivenUpOnlyAfterWaitingForTheUpstream(t *testing.T) {
 func TestLateErrorKeepsItsStatus(t *testing.T) {
 	t.Parallel()
 	for status, want := range map[int]int{200: 499, 404: 499, 500: 500, 503: 503} {
-		req := &request{caller: &caller{}}
+		req := &request{caller: callers.New()}
 		req.response.Begin(&fasthttp.RequestCtx{}, nil, &routes.Settings{}, "id", "")
 		req.response.Target().SetStatusCode(status)
 		req.outcome.hasClientLeft = true

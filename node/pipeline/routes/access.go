@@ -42,9 +42,13 @@ func (s *Snapshot) AuthPolicy(r *Route) auth.Policy {
 // addressRules decide which client addresses may use a route.
 type addressRules struct{ allow, deny clientip.Networks }
 
-// CheckAddress returns [problem.AddressDenied] if ip is on the route's deny list, or if the route has an allow list
-// without it.
-func (r *Route) CheckAddress(ip netip.Addr) error {
+// CheckAddresses returns [problem.AddressDenied] if an address of a request is on the route's deny list, or if the
+// route has an allow list without it. See [clientip.CheckRelayed].
+func (r *Route) CheckAddresses(client netip.Addr, relayedFor []netip.Addr) error {
+	return clientip.CheckRelayed(client, relayedFor, r.checkAddress)
+}
+
+func (r *Route) checkAddress(ip netip.Addr) error {
 	rules := r.Access.addresses
 	if rules == nil {
 		return nil
