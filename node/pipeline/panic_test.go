@@ -4,19 +4,17 @@ import (
 	"io"
 	"strings"
 	"testing"
+	"time"
 
-	"github.com/gofiber/fiber/v3"
-
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/builtin"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestPanicInAStepReturns500(t *testing.T) {
 	t.Parallel()
 	pipeline, logs := newTestPipeline(t, "routes: []")
-	pipeline.builtins = newBuiltinApp(map[string]fiber.Handler{
-		"/health": health,
-		"/panic":  func(fiber.Ctx) error { panic("inside knowledge") },
-	})
+	broken := builtin.Options{Now: time.Now, IsDraining: func() bool { panic("inside knowledge") }}
+	pipeline.builtins = builtin.New(broken, []string{"/health", "/ready"})
 	url := serve(t, pipeline)
 
 	expectResponse := func(path string, wantStatus int, wantInBody string) {
@@ -33,10 +31,10 @@ func TestPanicInAStepReturns500(t *testing.T) {
 		}
 	}
 
-	expectResponse("/panic", 500, `"code":"internal"`)
+	expectResponse("/ready", 500, `"code":"internal"`)
 	expectResponse("/health", 200, `"ok"`) // the node still works
 
-	if logs.Line("inside knowledge", "errors_test.go") == "" {
+	if logs.Line("inside knowledge", "panic_test.go") == "" {
 		t.Errorf("the log has neither the cause nor its position: %s", logs)
 	}
 }

@@ -1,4 +1,4 @@
-package pipeline
+package builtin
 
 import (
 	"sync"
@@ -8,8 +8,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/valyala/fasthttp"
-
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
 // Clients cannot keep all CPUs busy with /metrics.
@@ -27,14 +25,14 @@ func TestMetricsAreCollectedOnceAtATime(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(slowMetric)
 
-	pipeline := &Pipeline{options: Options{Options: routes.Options{Registry: registry, Now: time.Now}}}
-	app := newBuiltinApp(pipeline.builtinHandlers([]string{"/metrics"}))
+	endpoints := New(Options{Registry: registry, Now: time.Now}, []string{"/metrics"})
 
 	// isAdmin makes each request collect afresh. On the data port, they would share a recent result.
 	var requests sync.WaitGroup
 	for range 4 {
 		requests.Go(func() {
-			if _, err := app.get("/metrics", new(fasthttp.RequestHeader), &builtinCall{isAdmin: true}); err != nil {
+			_, err := endpoints.Get("/metrics", new(fasthttp.RequestHeader), &Call{isAdmin: true})
+			if err != nil {
 				t.Error(err)
 			}
 		})
