@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/requestid"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/callers"
@@ -30,7 +31,7 @@ func benchmarkRequest() *request {
 		settings:  &routes.Settings{Log: cfg.Log},
 		http:      &fasthttp.RequestCtx{},
 		span:      new(telemetry.Tracing).Start(&fasthttp.RequestHeader{}, false),
-		id:        newRequestID(),
+		id:        requestid.New(),
 		start:     time.Now(),
 		label:     "/api/users/*",
 		Method:    "GET",
