@@ -170,6 +170,40 @@ func TestTimeoutCountsUnlessTheLagExplainsIt(t *testing.T) {
 	}
 }
 
+func TestHealthCheckCountsUnlessTheLagExplainsItsTimeout(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name       string
+		status     int
+		lag        time.Duration
+		wantHealth pool.Health
+	}{
+		{name: "a timeout with much lag", status: neverResponds, lag: time.Second, wantHealth: pool.Healthy},
+		{name: "a timeout with less lag", status: neverResponds, lag: time.Second / 2, wantHealth: pool.Unhealthy},
+		{name: "a refused connection", status: refusesConnections, lag: time.Minute, wantHealth: pool.Unhealthy},
+		{name: "a 500", status: 500, lag: time.Minute, wantHealth: pool.Unhealthy},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				network := newFakeNetwork(backendA)
+				proxy := newProxy(pool.Options{Dial: network.dial, Lag: lagOf(test.lag)})
+				defer closeAndWait(proxy)
+				check := pool.HealthCheckConfig{Path: "/health", IntervalMS: 5000, TimeoutMS: 4000}
+				activate(proxy, newRoute(proxy, "http://"+backendA, withHealthCheck(check)))
+				synctest.Wait() // for the first check
+
+				network.setStatus(backendA, test.status)
+				synctest.Sleep(time.Minute)
+
+				if got := proxy.Statuses()[0].Health; got != test.wantHealth {
+					t.Errorf("the backend is %s, want %s", got, test.wantHealth)
+				}
+			})
+		})
+	}
+}
+
 func TestLookupTimeoutCountsUnlessTheLagExplainsIt(t *testing.T) {
 	t.Parallel()
 	timedOut := &net.DNSError{Err: "i/o timeout", IsTimeout: true}

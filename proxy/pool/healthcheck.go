@@ -2,6 +2,7 @@ package pool
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"reflect"
@@ -25,6 +26,9 @@ const (
 	// maxHealthBody is how many bytes of a streamed response to a health check are read.
 	maxHealthBody = transport.MaxBufferedBody
 )
+
+// errCheckLagged is the result of a check whose timeout this node's lag explains. It says nothing about the backend.
+var errCheckLagged = errors.New("the node is too short of CPU for a health check")
 
 // healthCheck holds a pool's health check settings. They come from the first route that defines them.
 type healthCheck struct {
@@ -155,6 +159,9 @@ func (p *Pool) check(ctx context.Context, b *Backend, h healthCheck) error {
 		// A timeout closes the connection, so err may only say that it was closed. Use the deadline to detect the
 		// timeout.
 		if time.Until(req.Deadline) <= 0 {
+			if p.env.Lag.Explains(timeout) {
+				return errCheckLagged
+			}
 			return fmt.Errorf("health check of %s timed out, health_check.timeout_ms is %d", b.Addr, h.TimeoutMS)
 		}
 		return fmt.Errorf("health check of %s failed: %w", b.Addr, err)
@@ -194,12 +201,12 @@ func (h healthCheck) newRequest(isGRPC bool) *fasthttp.Request {
 }
 
 // recordCheck updates the health of a backend with the result of a check. It ignores the result if health checks have
-// been stopped, or if the gateway had no socket for the check.
+// been stopped, or if the gateway had no socket or no CPU time for the check.
 func (p *Pool) recordCheck(ctx context.Context, b *Backend, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	if ctx.Err() != nil || b.IsOutOfSockets(err) {
+	if ctx.Err() != nil || b.IsOutOfSockets(err) || errors.Is(err, errCheckLagged) {
 		return
 	}
 
