@@ -45,6 +45,7 @@ func ProblemOf(err error) *problem.Problem {
 		{proxy.ErrUpstreamIncomplete, problem.UpstreamFailed},
 		{context.Canceled, problem.ClientClosedRequest},
 		{proxy.ErrUpstream, problem.UpstreamFailed},
+		{proxy.ErrOverloaded, problem.Overloaded}, // it wraps the next one
 		{proxy.ErrNoBackend, problem.NoUpstream},
 		{proxy.ErrCircuitOpen, problem.CircuitOpen},
 		{proxy.ErrClientLimit, problem.TooManyConnections},
