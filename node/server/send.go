@@ -83,6 +83,7 @@ func (x *session) send() {
 	// HTTP/1.0 has no chunked encoding, so only the end of the connection can mark the end of such a body.
 	isUntilClose := !x.isHTTP11 && resp.IsBodyStream() && resp.Header.ContentLength() < 0
 	if !x.isHTTP11 {
+		resp.Header.Del(fasthttp.HeaderTransferEncoding) // a response to HEAD has it too (RFC 9112 section 6.1)
 		deleteTrailers(&resp.Header)
 	}
 
@@ -137,7 +138,6 @@ func (x *session) flush() bool {
 func (x *session) sendUntilClose() error {
 	c := x.conn
 	resp := &x.ctx.Response
-	resp.Header.Del(fasthttp.HeaderTransferEncoding)
 	resp.Header.SetContentLength(untilClose)
 
 	// With SO_LINGER 0, closing the socket sends a reset. If the socket is already closed, writing fails too.

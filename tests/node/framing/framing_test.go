@@ -127,7 +127,7 @@ func checkFraming(r *request, resp response) error {
 	switch {
 	case isChunked && strings.Contains(header, "\ncontent-length:"):
 		return errors.New("want only one of Content-Length and Transfer-Encoding")
-	case isChunked && r.isHTTP10() && r.method != "HEAD":
+	case isChunked && r.isHTTP10():
 		return errors.New("want no chunks for HTTP/1.0")
 	case r.isHTTP10() && !resp.isLast && !strings.Contains(header, "\nconnection: keep-alive\r"):
 		return errors.New("want a Connection header for HTTP/1.0")
