@@ -36,13 +36,17 @@ func (x *session) readRequest() error {
 
 // readHeader reads and validates the request line and the header fields.
 func readHeader(reader *bufio.Reader, h *fasthttp.RequestHeader) error {
-	if err := awaitHeader(reader); err != nil {
+	fields, err := awaitHeader(reader)
+	if err != nil {
 		return err
 	}
 
 	h.SetNoDefaultContentType(true)
 	if err := h.Read(reader); err != nil {
 		return err
+	}
+	if fields > maxHeaderLines {
+		return errTooManyLines // only now, so that the response has the request's ID, and no body for HEAD
 	}
 
 	// This rejects a malformed host, and control characters in the target. Its result is not used, see splitTarget.
@@ -54,23 +58,23 @@ func readHeader(reader *bufio.Reader, h *fasthttp.RequestHeader) error {
 	return Validate(h)
 }
 
-// awaitHeader waits until reader has buffered a complete header, and consumes nothing. It only counts the lines,
-// because a parsed line takes 70 bytes of memory, and a client can send one in four bytes.
-func awaitHeader(reader *bufio.Reader) error {
-	lines := 0 // with the request line, but without the empty lines before it
+// awaitHeader waits until reader has buffered a complete header, and returns the number of its fields. It consumes and
+// parses nothing, because a parsed line takes 70 bytes of memory, and a client can send one in four bytes.
+func awaitHeader(reader *bufio.Reader) (fields int, err error) {
+	hasRequestLine := false
 	lineStart := 0
 
-	for searched := 0; ; {
+	for searched := 0; fields <= maxHeaderLines; {
 		_, err := reader.Peek(searched + 1)
 		text, _ := reader.Peek(reader.Buffered())
 
 		switch {
 		case err != nil && len(bytes.Trim(text, "\r\n")) == 0:
-			return io.EOF // some clients send an empty line after a body (RFC 9112 section 2.2)
+			return 0, io.EOF // some clients send an empty line after a body (RFC 9112 section 2.2)
 		case errors.Is(err, bufio.ErrBufferFull):
-			return problem.HeadersTooLarge
+			return 0, problem.HeadersTooLarge
 		case err != nil:
-			return unexpected(err)
+			return 0, unexpected(err)
 		}
 
 		for {
@@ -85,18 +89,18 @@ func awaitHeader(reader *bufio.Reader) error {
 
 			isEmpty := len(line) == 0 || string(line) == "\r"
 			switch {
-			case isEmpty && lines > 0:
-				return nil
-			case isEmpty:
-				continue
-			case lines == 0 && !bytes.Contains(line, []byte(" HTTP/")):
-				return errRequestLine // a client of another protocol will not send an empty line
-			case lines > maxHeaderLines:
-				return errTooManyLines
+			case hasRequestLine && isEmpty:
+				return fields, nil
+			case hasRequestLine:
+				fields++
+			case bytes.Contains(line, []byte(" HTTP/")):
+				hasRequestLine = true
+			case !isEmpty:
+				return 0, errRequestLine // a client of another protocol will not send an empty line
 			}
-			lines++
 		}
 	}
+	return 0, errTooManyLines
 }
 
 // readBody reads a body of up to MaxBufferedBody, and attaches any other as a stream.

@@ -51,17 +51,24 @@ func TestUnreadBodyIsSkipped(t *testing.T) {
 func TestResponseToInvalidHeadRequestHasNoBody(t *testing.T) {
 	t.Parallel()
 	server := startServer(t, defaultOptions)
-	conn := dial(t, server.Addr())
-	r := bufio.NewReader(conn)
 
-	// The request is invalid because it declares a trailer.
-	fmt.Fprint(conn, "HEAD / HTTP/1.1\r\nHost: a\r\nTrailer: X-Sum\r\n\r\n")
+	for name, fields := range map[string]string{
+		"a declared trailer": "Trailer: X-Sum\r\n",
+		"too many lines":     strings.Repeat("a:\r\n", maxHeaderLines),
+	} {
+		t.Run(name, func(t *testing.T) {
+			conn := dial(t, server.Addr())
+			r := bufio.NewReader(conn)
 
-	if resp := readResponse(t, r, "HEAD"); resp.StatusCode != http.StatusBadRequest {
-		t.Fatalf("got status %d, want 400", resp.StatusCode)
-	}
-	if rest, err := io.ReadAll(r); len(rest) > 0 || err != nil {
-		t.Errorf("got %q, %v after the header, want nothing", rest, err)
+			fmt.Fprint(conn, "HEAD / HTTP/1.1\r\nHost: a\r\n"+fields+"\r\n")
+
+			if resp := readResponse(t, r, "HEAD"); resp.StatusCode != http.StatusBadRequest {
+				t.Fatalf("got status %d, want 400", resp.StatusCode)
+			}
+			if rest, err := io.ReadAll(r); len(rest) > 0 || err != nil {
+				t.Errorf("got %q, %v after the header, want nothing", rest, err)
+			}
+		})
 	}
 }
 
