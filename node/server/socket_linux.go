@@ -108,6 +108,29 @@ func hasPendingConn(port *net.TCPListener) bool {
 	return pending > 0
 }
 
+// timeInBacklog returns how long a connection that was just accepted has waited since its client last sent data, or
+// else since it was established.
+func timeInBacklog(conn *net.TCPConn) (waited time.Duration) {
+	control(conn, func(fd int) {
+		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+			waited = time.Duration(info.Last_data_recv) * time.Millisecond
+		}
+	})
+	return waited
+}
+
+// readAvailable reads what has arrived, without waiting. If the connection is broken, the next read fails too.
+func readAvailable(conn *net.TCPConn, b []byte) (n int) {
+	control(conn, func(fd int) { n, _ = unix.Read(fd, b) })
+	return max(n, 0)
+}
+
+// setBacklog changes how many connections the kernel accepts ahead of the port. It keeps those that it has, and drops
+// SYN packets while there are too many.
+func setBacklog(port *net.TCPListener, length int) {
+	control(port, func(fd int) { _ = unix.Listen(fd, length) })
+}
+
 // control calls use with the file descriptor of the socket. It does nothing if the socket is closed.
 func control(socket syscall.Conn, use func(fd int)) {
 	if raw, err := socket.SyscallConn(); err == nil {

@@ -20,6 +20,13 @@ func hasUnsent(*net.TCPConn) bool { return false }
 // peerClosed returns false. On this system, a disconnect is only noticed when the response is written.
 func peerClosed(*net.TCPConn) bool { return false }
 
+// timeInBacklog returns 0, because this system does not report it. So the backlog is never shortened.
+func timeInBacklog(*net.TCPConn) time.Duration { return 0 }
+
+func setBacklog(*net.TCPListener, int) {}
+
+func readAvailable(*net.TCPConn, []byte) int { return 0 }
+
 // The two functions below do nothing on this system, so a client that connects just as the port closes can lose its
 // request.
 

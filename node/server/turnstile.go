@@ -1,10 +1,12 @@
 package server
 
 import (
+	"io"
 	"net"
 	"net/netip"
 	"runtime"
 	"sync/atomic"
+	"time"
 )
 
 // turnstile keeps one client address from filling the run queue of Go's scheduler.
@@ -22,16 +24,27 @@ type turnstile struct {
 	conns   int           // how many connections use the turnstile; the mutex of the listener guards it
 }
 
-// pass waits for the client's earlier work to pass, and then for the goroutines that are ready to run. A nil turnstile
-// does not wait.
-func (t *turnstile) pass() {
+// waitForTurn blocks until new work of the connection may start. It waits for the client's earlier work to pass the
+// turnstile, for the node's [workQueue], and for the goroutines that are ready to run. The result is that of
+// [workQueue.wait].
+func (c *Conn) waitForTurn(p priority) (delay time.Duration) {
+	var since time.Time
+	t := c.turnstile
 	if t == nil {
-		return
+		return c.listener.queue.wait(p, since)
 	}
 
-	t.permits <- struct{}{}
+	select {
+	case t.permits <- struct{}{}:
+	default:
+		since = time.Now()
+		t.permits <- struct{}{}
+	}
+
+	delay = c.listener.queue.wait(p, since)
 	runtime.Gosched()
 	<-t.permits
+	return delay
 }
 
 // joinTurnstile gives an open connection the turnstile of its client. A trusted proxy has none, because the bytes on
@@ -77,15 +90,40 @@ type fairConn struct {
 
 	conn    *Conn
 	written atomic.Int64 // bytes since the last pass in Write
+
+	hasReadFirstByte bool // the last read was that of [listener.unpark]
 }
 
 // Read implements [net.Conn].
 func (c *fairConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if n > 0 {
-		c.conn.turnstile.pass()
+	if n == 0 {
+		return 0, err
 	}
-	return n, err
+
+	// A new connection has waited in the backlog, and a parked one with the first byte of its request.
+	priority := newWork
+	var earlierDelay time.Duration
+	if c.hasReadFirstByte {
+		earlierDelay = c.conn.turn.delay
+	}
+	if c.conn.phase.Load() == fresh || c.hasReadFirstByte {
+		priority = admittedWork
+	}
+	c.hasReadFirstByte = len(b) == len(c.conn.firstByte)
+
+	c.conn.turn = turn{delay: earlierDelay + c.conn.waitForTurn(priority)}
+	if !c.conn.turn.isLate() {
+		return n, err
+	}
+
+	c.conn.listener.shed.overload.note()
+	if c.conn.shedIfAbandoned() {
+		return 0, io.EOF
+	}
+
+	// What has arrived meanwhile would otherwise wait for a second turn.
+	return n + readAvailable(c.conn.socket, b[n:]), err
 }
 
 // Write implements [net.Conn].
@@ -93,7 +131,7 @@ func (c *fairConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
 	if c.written.Add(int64(n)) >= bytesPerPass {
 		c.written.Store(0)
-		c.conn.turnstile.pass()
+		c.conn.waitForTurn(newWork)
 	}
 	return n, err
 }

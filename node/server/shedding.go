@@ -1,0 +1,236 @@
+package server
+
+import (
+	"math"
+	"net"
+	"runtime"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+)
+
+// Load shedding. A refusal costs a large part of what a request costs, so a node cannot refuse four of five requests
+// and still serve its capacity. It leaves the excess with the kernel instead, which drops it for free:
+//
+//  1. While new work waits in the [workQueue], the ports accept connections more slowly (backpressure).
+//  2. While the node is overloaded, it closes a connection unread if the client has left, and shortens the backlog.
+//  3. Connections that are open already can hold more requests than the node can serve in time. Once clients give up,
+//     it refuses what has waited for maxDelay, and closes the connection.
+//  4. HTTP/2 needs no new connections for more requests, so an overloaded node serves one stream of each late read,
+//     as it would for HTTP/1.1, and refuses the others.
+//
+// As in CoDel (RFC 8289), a queue that empties has only absorbed a burst, however long it was. Overload is a standing
+// queue: one that has not been empty for overloadTime.
+const (
+	// targetDelay is how long new work may wait. It is well above the pauses of a CPU quota, which last up to 100 ms.
+	targetDelay = 250 * time.Millisecond
+	// maxDelay is how long a request may wait while clients give up.
+	maxDelay = time.Second
+
+	// overloadTime is how long a queue must stand before the node is overloaded. One step of the queue counts for at
+	// most maxStepTime, so that a pause of the process is no overload.
+	overloadTime = time.Second
+	maxStepTime  = 200 * time.Millisecond
+
+	// recentTime is how long a [recentEvent] is remembered.
+	recentTime = 5 * time.Second
+
+	// acceptBatch is how many connections a port accepts before it lets them read.
+	acceptBatch = 16
+
+	// minCrowd is how many pieces of work must wait, for each core, before a port waits too. An address has at most one
+	// for each core (see [turnstile]), so a flood from a few addresses does not keep others from connecting.
+	minCrowd = 8
+
+	// shortBacklog is the backlog of an overloaded port. In a long one, all clients would wait until they give up.
+	shortBacklog = 128
+	// fullBacklog stands for the longest that the system allows.
+	fullBacklog = math.MaxInt32
+)
+
+// saturation measures for how long a queue has been standing. The zero value is that of an empty queue.
+type saturation struct {
+	total    time.Duration
+	lastStep time.Time
+}
+
+// extend records that the queue still stands after a step.
+func (s *saturation) extend(now time.Time) {
+	if !s.lastStep.IsZero() {
+		s.total += min(now.Sub(s.lastStep), maxStepTime)
+	}
+	s.lastStep = now
+}
+
+func (s *saturation) isOverload() bool { return s.total >= overloadTime }
+
+// recentEvent remembers whether something has happened within recentTime.
+type recentEvent struct{ last atomic.Pointer[time.Time] }
+
+func (e *recentEvent) note() { e.last.Store(new(time.Now())) }
+
+func (e *recentEvent) hasHappened() bool {
+	last := e.last.Load()
+	return last != nil && time.Since(*last) < recentTime
+}
+
+// shedStats record what an overloaded node drops.
+type shedStats struct {
+	abandoned   prometheus.Counter // connections whose client had left
+	connections prometheus.Counter // refused connections from the backlog
+	requests    prometheus.Counter // refused HTTP/1.1 requests
+	streams     prometheus.Counter // refused HTTP/2 requests
+
+	overload recentEvent
+	givingUp recentEvent // a connection was abandoned
+}
+
+func newShedStats(registry prometheus.Registerer) *shedStats {
+	shed := metric.CounterVec(registry, "gateway_shed_total",
+		"Connections and requests that were dropped unprocessed, because the node was overloaded.", "kind")
+	stats := &shedStats{
+		abandoned:   shed.WithLabelValues("abandoned_connection"),
+		connections: shed.WithLabelValues("connection"),
+		requests:    shed.WithLabelValues("http1_request"),
+		streams:     shed.WithLabelValues("http2_stream"),
+	}
+
+	metric.BoolFunc(registry, "gateway_overloaded",
+		"1 if the node has had more requests than its CPU can handle within the last five seconds.",
+		stats.overload.hasHappened)
+	return stats
+}
+
+func (s *shedStats) countAbandoned() {
+	s.abandoned.Inc()
+	s.givingUp.note()
+}
+
+// isTooLate reports whether to refuse work that has waited for this long on an overloaded node. As long as all clients
+// are patient, as when the node catches up after a pause, each gets its response.
+func (s *shedStats) isTooLate(delay time.Duration) bool {
+	return delay > maxDelay && s.givingUp.hasHappened()
+}
+
+// IsOverloaded reports whether the server has shed load within the last five seconds.
+func (s *Server) IsOverloaded() bool { return s.listener.shed.overload.hasHappened() }
+
+// backlog is the state of the kernel's queue of connections for one port. Only the port's goroutine uses it.
+type backlog struct {
+	saturation saturation // for how long all connections have waited for longer than targetDelay
+	isShort    bool
+	batch      int // connections that were accepted since the port last let them read
+}
+
+// shedConn closes a socket that has waited in the backlog, if the port is overloaded and the client has left or is about
+// to. It also adjusts the length of the backlog.
+func (p *port) shedConn(socket *net.TCPConn, waited time.Duration) (isClosed bool) {
+	b := &p.backlog
+	if waited > targetDelay {
+		b.saturation.extend(time.Now())
+	} else {
+		b.saturation = saturation{}
+	}
+
+	isOverloaded := b.saturation.isOverload()
+	switch {
+	case isOverloaded && !b.isShort:
+		b.isShort = true
+		setBacklog(p.TCPListener, shortBacklog)
+	case !isOverloaded && b.isShort && !hasPendingConn(p.TCPListener):
+		b.isShort = false
+		setBacklog(p.TCPListener, fullBacklog)
+	}
+
+	if !isOverloaded {
+		return false
+	}
+
+	shed := p.listener.shed
+	shed.overload.note()
+
+	// A client that has waited for maxDelay would probably leave before its response, after a costly TLS handshake.
+	switch {
+	case peerClosed(socket):
+		shed.countAbandoned()
+	case shed.isTooLate(waited):
+		shed.connections.Inc()
+	default:
+		return false
+	}
+
+	_ = socket.Close()
+	return true
+}
+
+// waitForCPU holds the port back before it accepts a connection, as far as the node is behind.
+func (p *port) waitForCPU() {
+	queue := p.listener.queue
+	crowd := minCrowd * queue.cores
+
+	// The node has enough work. One connection for each pass through the queue keeps it open to new clients.
+	if state := queue.state(); state.length >= crowd && state.delay > targetDelay {
+		queue.wait(newWork, time.Time{})
+		return
+	}
+
+	// Otherwise, accept a batch in each round. A port that ran ahead would take thousands of TLS handshakes before the
+	// delay shows them.
+	p.backlog.batch++
+	if p.backlog.batch < acceptBatch {
+		return
+	}
+	p.backlog.batch = 0
+
+	runtime.Gosched()
+	if queue.state().length >= crowd || p.backlog.saturation.isOverload() {
+		queue.waitForNextRound()
+	}
+}
+
+// shedIfAbandoned reports whether to drop what was read late from the connection, because its client has left. The rest
+// of a request body, or the last message of a WebSocket, is never dropped.
+func (c *Conn) shedIfAbandoned() bool {
+	isInRequest := c.session != nil && c.phase.Load() == busy
+	if isInRequest || !peerClosed(c.socket) {
+		return false
+	}
+
+	c.listener.shed.countAbandoned()
+	return true
+}
+
+// turn is the last turn that a connection has got for reading. Only the goroutine that reads uses it.
+type turn struct {
+	delay   time.Duration // see [workQueue.wait]
+	streams int           // how many HTTP/2 requests it has brought
+}
+
+func (t turn) isLate() bool { return t.delay > targetDelay }
+
+// shedRequest responds with 503 if the HTTP/1.1 request that was just read has waited for too long. The caller must
+// then close the connection. The handler does not run, because that would cost almost as much as serving it.
+func (c *Conn) shedRequest() (isRefused bool) {
+	if !c.listener.shed.isTooLate(c.turn.delay) {
+		return false
+	}
+
+	c.listener.shed.requests.Inc()
+	writeRefusal(c, "503 Service Unavailable", problem.Overloaded)
+	return true
+}
+
+// shedStream reports whether to refuse an HTTP/2 request that was just read from the connection.
+func (c *Conn) shedStream() bool {
+	c.turn.streams++
+	if !c.turn.isLate() || c.turn.streams == 1 {
+		return false
+	}
+
+	c.listener.shed.streams.Inc()
+	return true
+}

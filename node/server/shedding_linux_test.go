@@ -1,0 +1,234 @@
+package server
+
+import (
+	"bufio"
+	"io"
+	"net"
+	"net/http"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+const getRequest = "GET / HTTP/1.1\r\nHost: a\r\n\r\n"
+
+// delayNextRead makes the next read of a server wait for its turn. The returned function ends the wait as if it had
+// lasted for delay on an overloaded node, or on a node that is not overloaded if delay is 0.
+func delayNextRead(t *testing.T, s *testServer) (resume func(delay time.Duration)) {
+	q := s.listener.queue
+	testutil.Eventually(t, "the queue is empty", func() bool {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		if q.isRunning {
+			return false
+		}
+		q.isRunning = true
+		q.permits.Store(0)
+		return true
+	})
+
+	return func(delay time.Duration) {
+		testutil.Eventually(t, "the read waits", func() bool { return q.state().length == 1 })
+
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		for _, w := range append(q.waiting[admittedWork], q.waiting[newWork]...) {
+			w.start <- delay
+		}
+		q.waiting = [priorities][]waiter{}
+		q.permits.Store(roundSize)
+		q.isRunning = false
+	}
+}
+
+// closeWrite closes the client's sending side, and waits until the server can see that.
+func closeWrite(t *testing.T, client net.Conn, socket *net.TCPConn) {
+	_ = client.(*net.TCPConn).CloseWrite()
+	testutil.Eventually(t, "the FIN has arrived", func() bool { return peerClosed(socket) })
+}
+
+func TestSheddingOfRequests(t *testing.T) {
+	t.Parallel()
+	const noResponse = 0
+	tests := []struct {
+		name         string
+		delay        time.Duration
+		halfCloses   bool
+		othersGiveUp bool
+
+		wantStatus int
+	}{
+		{name: "without overload, a client that half-closes is served", halfCloses: true, wantStatus: 200},
+		{name: "so it is after a short wait", delay: targetDelay, halfCloses: true, wantStatus: 200},
+		{name: "a late request of a client that has left", delay: maxDelay, halfCloses: true, wantStatus: noResponse},
+		{name: "a late request is served", delay: maxDelay, othersGiveUp: true, wantStatus: 200},
+		{name: "patient clients are served however late", delay: time.Minute, wantStatus: 200},
+		{name: "too late while clients give up", delay: 2 * maxDelay, othersGiveUp: true, wantStatus: 503},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			server := newServer(t, defaultOptions)
+			client, conn := connectTo(t, server.port())
+			go server.serveConn(conn)
+			if test.othersGiveUp {
+				server.listener.shed.givingUp.last.Store(new(time.Now().Add(time.Hour))) // outlasts a slow test
+			}
+
+			resume := delayNextRead(t, server)
+			testutil.Must(io.WriteString(client, getRequest))
+			if test.halfCloses {
+				closeWrite(t, client, conn.socket)
+			}
+			resume(test.delay)
+
+			status := noResponse
+			if resp, err := http.ReadResponse(bufio.NewReader(client), nil); err == nil {
+				status = resp.StatusCode
+				_ = resp.Body.Close()
+			}
+			if status != test.wantStatus {
+				t.Errorf("got status %d, want %d", status, test.wantStatus)
+			}
+
+			shed := server.listener.shed
+			dropped := metric.Value(shed.abandoned) + metric.Value(shed.requests)
+			if (dropped == 0) != (test.wantStatus == 200) {
+				t.Errorf("%d requests are counted as shed", dropped)
+			}
+		})
+	}
+}
+
+func TestOverloadDropsNoPartOfARequest(t *testing.T) {
+	t.Parallel()
+	server := newServer(t, defaultOptions)
+	client, conn := connectTo(t, server.port())
+	defer conn.Close()
+	conn.session = &session{}
+	conn.phase.Store(busy)
+
+	const last = "the last message of a WebSocket"
+	resume := delayNextRead(t, server)
+	testutil.Must(io.WriteString(client, last))
+	closeWrite(t, client, conn.socket)
+
+	received := make(chan []byte)
+	go func() { received <- testutil.Must(io.ReadAll(conn)) }()
+	resume(time.Minute)
+
+	if got := string(<-received); got != last {
+		t.Errorf("got %q, want %q", got, last)
+	}
+}
+
+func TestLateReadBringsOneHTTP2Request(t *testing.T) {
+	t.Parallel()
+	for delay, wantServed := range map[time.Duration]int64{targetDelay: 5, maxDelay: 1} {
+		server := newServer(t, defaultOptions)
+		client, conn := connectTo(t, server.port())
+		go server.serveConn(conn)
+
+		resume := delayNextRead(t, server)
+		testutil.Must(io.WriteString(client, http2Requests(5)))
+		resume(delay)
+
+		testutil.Eventually(t, "each request is served or refused", func() bool {
+			return server.requests.Load()+int64(metric.Value(server.listener.shed.streams)) == 5
+		})
+		if served := server.requests.Load(); served != wantServed {
+			t.Errorf("after %v, %d requests are served, want %d", delay, served, wantServed)
+		}
+	}
+}
+
+// backlogLimit returns how many connections the kernel accepts ahead of a port.
+func backlogLimit(p *port) (limit uint32) {
+	control(p.TCPListener, func(fd int) {
+		limit = testutil.Must(unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)).Sacked
+	})
+	return limit
+}
+
+func TestStandingBacklogIsShedAndShortened(t *testing.T) {
+	t.Parallel()
+	p := newServer(t, defaultOptions).port()
+	fullLimit := backlogLimit(p)
+
+	isShed := func(waited time.Duration) bool {
+		client := dial(t, p.Addr().String())
+		socket := testutil.Must(p.AcceptTCP())
+		defer socket.Close()
+		closeWrite(t, client, socket)
+		return p.shedConn(socket, waited)
+	}
+
+	if isShed(time.Minute) || backlogLimit(p) != fullLimit {
+		t.Error("one long wait, as after a pause of the process, counts as overload")
+	}
+
+	p.backlog.saturation.total = overloadTime
+	if !isShed(maxDelay) || backlogLimit(p) != min(shortBacklog, fullLimit) {
+		t.Errorf("a standing backlog is not shed, or has the limit %d", backlogLimit(p))
+	}
+
+	// That client has given up, so others are not served too late either.
+	p.listener.shed.givingUp.last.Store(new(time.Now().Add(time.Hour))) // outlasts a slow test
+	for waited, want := range map[time.Duration]bool{maxDelay: false, 2 * maxDelay: true} {
+		dial(t, p.Addr().String())
+		socket := testutil.Must(p.AcceptTCP())
+		if got := p.shedConn(socket, waited); got != want {
+			t.Errorf("a client that has waited for %v is shed: %t, want %t", waited, got, want)
+		}
+		_ = socket.Close()
+	}
+
+	if isShed(0) || backlogLimit(p) != fullLimit {
+		t.Errorf("an empty backlog is still shed, or has the limit %d", backlogLimit(p))
+	}
+}
+
+func TestPortWaitsForACrowd(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name    string
+		waiting int
+		delay   time.Duration
+		backlog time.Duration // for how long it has been standing
+
+		wantAccepted int // before the next round
+	}{
+		{name: "a few addresses, however slow", waiting: minCrowd - 1, delay: time.Minute, wantAccepted: 100},
+		{name: "a standing backlog", backlog: overloadTime, wantAccepted: acceptBatch - 1},
+		{name: "a crowd", waiting: minCrowd, delay: targetDelay, wantAccepted: acceptBatch - 1},
+		{name: "a crowd that waits for long", waiting: minCrowd, delay: maxDelay, wantAccepted: 0},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				q := newFullQueue(t)
+				q.add(test.waiting, newWork)
+				time.Sleep(test.delay)
+
+				p := &port{listener: &listener{queue: q.workQueue}}
+				p.backlog.saturation.total = test.backlog
+				accepted := make(chan struct{}, 100)
+				go func() {
+					for range cap(accepted) {
+						p.waitForCPU()
+						accepted <- struct{}{}
+					}
+				}()
+				synctest.Wait()
+
+				if len(accepted) != test.wantAccepted {
+					t.Errorf("the port has accepted %d connections, want %d", len(accepted), test.wantAccepted)
+				}
+			})
+		})
+	}
+}
