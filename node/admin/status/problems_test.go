@@ -417,6 +417,14 @@ func TestBreakerWithoutRequestsIsOnlyANote(t *testing.T) {
 	}
 }
 
+func TestOverloadedNodeIsAProblem(t *testing.T) {
+	t.Parallel()
+	view := View{Members: []Member{{Name: "a"}, {Name: "b", IsOverloaded: true}}}
+
+	expectFindings(t, "one of two nodes", view,
+		"node b is overloaded: it sheds the requests that its CPU cannot handle; add CPU or nodes, or block a flood")
+}
+
 func TestShortageOfCPUIsANote(t *testing.T) {
 	t.Parallel()
 	member := func(name string, lagMS float64) Member { return Member{Name: name, CPULagMS: lagMS} }

@@ -50,6 +50,23 @@ func slowRedisProblems(view *View) []Problem {
 	return []Problem{{Kind: "redis", Text: text, Cause: cause + " (" + strings.Join(times, ", ") + ")"}}
 }
 
+// overloadProblems returns one problem for each member that sheds load. The requests that it drops are in no route's
+// statistics.
+func overloadProblems(view *View) []Problem {
+	var problems []Problem
+	for _, m := range view.Members {
+		if m.IsOverloaded {
+			problems = append(problems, Problem{
+				Kind:    "node",
+				Subject: m.Name,
+				Text:    "node " + m.Name + " is overloaded",
+				Cause:   "it sheds the requests that its CPU cannot handle; add CPU or nodes, or block a flood",
+			})
+		}
+	}
+	return problems
+}
+
 // cpuNotes returns one note for all members that are short of CPU. That is no degradation, because their limits stay
 // exact, and because any stranger can cause it.
 func cpuNotes(view *View) []Problem {
