@@ -93,7 +93,12 @@ func (c *http2Client) send(deadline time.Time) (conn *http2Conn, id uint32, s *s
 	} {
 		_ = conn.encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]}) // a buffer does not fail
 	}
-	headers := http2.HeadersFrameParam{StreamID: id, BlockFragment: conn.block.Bytes(), EndStream: true, EndHeaders: true}
+	headers := http2.HeadersFrameParam{
+		StreamID:      id,
+		BlockFragment: conn.block.Bytes(),
+		EndStream:     true,
+		EndHeaders:    true,
+	}
 	_ = conn.framer.WriteHeaders(headers) // if the connection has failed, read notices
 	return conn, id, s
 }
