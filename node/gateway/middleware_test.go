@@ -58,7 +58,8 @@ func TestUpstreamGetsTheBodyWhoseSignatureAMiddlewareHasChecked(t *testing.T) {
 		"max_body_bytes: 1000000",
 		"rate_limit: [{key_by: user, rate: 1, per: day, burst: 6}]") // for SetUser's user: one for each request below
 
-	// fasthttp reads up to 8 KiB with the header, and streams the rest. The last size is just below max_body_bytes.
+	// A body of up to 8 KiB is read with the header, and a larger one is streamed. The last size is just below
+	// max_body_bytes.
 	for _, size := range []int{0, 10, 8 << 10, 8<<10 + 1, 100_000, 999_999} {
 		body := strings.Repeat("x", size)
 
@@ -74,7 +75,8 @@ func TestMiddlewareCanIgnoreTheBody(t *testing.T) {
 	t.Parallel()
 	node, _ := startRoutePerMiddleware(t, gateway.Middleware{"next": passOn}, "max_body_bytes: 1000000")
 
-	// fasthttp reads up to 8 KiB with the header, and streams the rest. The last size is just below max_body_bytes.
+	// A body of up to 8 KiB is read with the header, and a larger one is streamed. The last size is just below
+	// max_body_bytes.
 	for _, size := range []int{10, 8<<10 + 1, 999_999} {
 		body := strings.Repeat("x", size)
 		if got := nodetest.Received(t, harness.Request(t, "POST", node.URL("/next/a"), body)); got.Body != body {

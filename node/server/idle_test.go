@@ -9,8 +9,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// The server takes an idle connection away from fasthttp ("parks" it), so that it needs no buffers until its next
-// request. The client must notice nothing.
+// The server parks an idle connection, so that it needs no buffers until its next request. The client must notice
+// nothing.
 func TestIdleConnectionsAreParked(t *testing.T) {
 	t.Parallel()
 	server := startServer(t, defaultOptions)
@@ -65,7 +65,7 @@ func TestParkedConnectionsAreClosedAfterTheIdleTimeout(t *testing.T) {
 	}
 }
 
-// fasthttp closes idle connections at a shutdown, but knows nothing of the parked ones.
+// A parked connection has no session that could notice a shutdown.
 func TestStopClosesParkedConnections(t *testing.T) {
 	t.Parallel()
 	server := startServer(t, defaultOptions)

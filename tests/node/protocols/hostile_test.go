@@ -115,8 +115,8 @@ func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	f("HTTP/1.2", "GET /open/x HTTP/1.2\r\nHost: a\r\n\r\n", unknownVersion)
 }
 
-// Chunk extensions are not part of the body, so max_body_bytes does not count them. fasthttp allows 16 KiB of them for
-// a whole body, and both requests have 20,000 bytes.
+// Chunk extensions are not part of the body, so max_body_bytes does not count them. The server allows 16 KiB of them
+// for a whole body, and both requests have 20,000 bytes.
 func TestChunkExtensionsAreLimited(t *testing.T) {
 	t.Parallel()
 	f := startRejectingNode(t)
