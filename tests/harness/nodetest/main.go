@@ -29,10 +29,9 @@ func (c leakCheck) Run() int {
 		return 0 // testcontainers keeps its connections to Docker
 	}
 
-	// fasthttp keeps the date for the whole process. Its other goroutines return some seconds after the server.
+	// fasthttp keeps the date for the whole process. Its other goroutine returns some seconds after a client.
 	fasthttp := []goleak.Option{
 		goleak.IgnoreAnyFunction("github.com/valyala/fasthttp.updateServerDate.func1"),
-		goleak.IgnoreAnyFunction("github.com/valyala/fasthttp.(*workerPool).Start.func2"),
 		goleak.IgnoreAnyFunction("github.com/valyala/fasthttp.(*HostClient).connsCleaner"),
 	}
 	err := goleak.Find(fasthttp...)

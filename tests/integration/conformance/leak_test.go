@@ -179,9 +179,9 @@ func (c mixedClient) sendRaw(request string) {
 	}
 }
 
-// busyFunctions handle a connection of a client or an upstream. The idle workers of fasthttp do not count.
+// busyFunctions handle a connection of a client or an upstream. Idle workers do not count.
 var busyFunctions = []string{
-	"fasthttp.(*Server).serveConn",
+	"server.(*Server).serveConn",
 	"server.(*listener).unpark",
 	"server.(*listener).reject",
 	"transport.(*Tunnel)",
@@ -221,7 +221,7 @@ func checkBusyFunctions(t *testing.T, client mixedClient) {
 	defer hanging.Wait()
 	defer cancel()
 	hanging.Go(func() { _ = client.request(ctx, "GET", "/hang", "") })
-	for _, function := range []string{"fasthttp.(*Server).serveConn", "proxy.(*forwardCall)"} {
+	for _, function := range []string{"server.(*Server).serveConn", "proxy.(*forwardCall)"} {
 		testutil.Eventually(t, function+" handles a request", func() bool { return countGoroutines(function) > 0 })
 	}
 }
