@@ -133,6 +133,7 @@ func (s *Server) sendNow(c fiber.Ctx, err error) error {
 		_ = s.handleError(c, err) // it never fails
 	}
 	setSecurityHeaders(c)
+	header.TrimRequest(c.Request())
 
 	connOf(c).allowWriteFor(responseTimeout)
 	server.ConnOf(c.RequestCtx()).Send()
