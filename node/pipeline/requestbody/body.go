@@ -230,9 +230,6 @@ func (b *Body) readClient(p []byte) (int, error) {
 	case errors.Is(err, io.EOF) && (b.size < 0 || b.read == int64(b.size)):
 		b.sawEOF = true
 		b.isReceived.Store(true)
-		if server.HasTrailers(&b.request.Header) {
-			return 0, &proxy.BodyError{Err: problem.Trailers}
-		}
 		return n, io.EOF
 	case time.Now().Before(deadline):
 		return 0, &proxy.BodyError{Err: b.settings.ExplainReadError(classifyBodyError(err))}
