@@ -126,8 +126,8 @@ type backlog struct {
 	batch      int // connections that were accepted since the port last let them read
 }
 
-// shedConn closes a socket that has waited in the backlog, if the port is overloaded and the client has left or is about
-// to. It also adjusts the length of the backlog.
+// shedConn closes a socket that has waited in the backlog, if the port is overloaded and the client has left or is
+// about to. It also adjusts the length of the backlog.
 func (p *port) shedConn(socket *net.TCPConn, waited time.Duration) (isClosed bool) {
 	b := &p.backlog
 	if waited > targetDelay {
