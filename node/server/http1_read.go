@@ -18,12 +18,7 @@ import (
 // readRequest reads and validates a request, apart from a body that is streamed. It returns io.EOF if none has begun.
 func (x *session) readRequest() error {
 	h := &x.ctx.Request.Header
-	err := readHeader(x.reader, h)
-
-	// From here on, a shutdown waits for the request.
-	if x.conn.phase.Swap(busy) == interrupted {
-		return net.ErrClosed
-	}
+	err := x.conn.markBusy(readHeader(x.reader, h))
 
 	x.isHead = h.IsHead()
 	x.isHTTP11 = h.IsHTTP11()

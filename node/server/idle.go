@@ -1,6 +1,7 @@
 package server
 
 import (
+	"net"
 	"time"
 )
 
@@ -83,6 +84,23 @@ func (l *listener) closeIdle() {
 			interruptRead(conn)
 		}
 	}
+}
+
+// markBusy makes a shutdown wait for the request whose read has just ended with readErr. It returns readErr, or
+// net.ErrClosed if closeIdle has interrupted the read.
+func (c *Conn) markBusy(readErr error) error {
+	if c.phase.Swap(busy) != interrupted {
+		return readErr
+	}
+	if readErr != nil {
+		return net.ErrClosed
+	}
+
+	// The request had arrived, and was waiting for its turn. The lock puts this deadline after that of closeIdle.
+	c.listener.mu.Lock()
+	defer c.listener.mu.Unlock()
+	c.startReadTimeout()
+	return nil
 }
 
 // evictIdleConn closes a connection that has been idle for a long time. It returns false if none is idle.

@@ -169,6 +169,11 @@ func (p *port) shedConn(socket *net.TCPConn, waited time.Duration) (isClosed boo
 
 // waitForCPU holds the port back before it accepts a connection, as far as the node is behind.
 func (p *port) waitForCPU() {
+	// The backlog no longer grows, and emptying it slowly would use up the drain timeout.
+	if p.listener.stopping.Load() {
+		return
+	}
+
 	queue := p.listener.queue
 	crowd := minCrowd * queue.cores
 

@@ -33,7 +33,7 @@ func delayNextRead(t *testing.T, s *testServer) (resume func(delay time.Duration
 	})
 
 	return func(delay time.Duration) {
-		testutil.Eventually(t, "the read waits", func() bool { return q.state().length == 1 })
+		awaitQueuedRead(t, s)
 
 		q.mu.Lock()
 		defer q.mu.Unlock()
@@ -44,6 +44,11 @@ func delayNextRead(t *testing.T, s *testServer) (resume func(delay time.Duration
 		q.permits.Store(roundSize)
 		q.isRunning = false
 	}
+}
+
+// awaitQueuedRead waits until a read is in the queue, after [delayNextRead].
+func awaitQueuedRead(t *testing.T, s *testServer) {
+	testutil.Eventually(t, "the read waits", func() bool { return s.listener.queue.state().length == 1 })
 }
 
 // closeWrite closes the client's sending side, and waits until the server can see that.
@@ -195,10 +200,11 @@ func TestStandingBacklogIsShedAndShortened(t *testing.T) {
 func TestPortWaitsForACrowd(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
-		name    string
-		waiting int
-		delay   time.Duration
-		backlog time.Duration // for how long it has been standing
+		name       string
+		waiting    int
+		delay      time.Duration
+		backlog    time.Duration // for how long it has been standing
+		isStopping bool
 
 		wantAccepted int // before the next round
 	}{
@@ -206,6 +212,7 @@ func TestPortWaitsForACrowd(t *testing.T) {
 		{name: "a standing backlog", backlog: overloadTime, wantAccepted: acceptBatch - 1},
 		{name: "a crowd", waiting: minCrowd, delay: targetDelay, wantAccepted: acceptBatch - 1},
 		{name: "a crowd that waits for long", waiting: minCrowd, delay: maxDelay, wantAccepted: 0},
+		{name: "a shutdown", waiting: minCrowd, delay: maxDelay, isStopping: true, wantAccepted: 100},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -216,6 +223,7 @@ func TestPortWaitsForACrowd(t *testing.T) {
 
 				p := &port{listener: &listener{queue: q.workQueue}}
 				p.backlog.saturation.total = test.backlog
+				p.listener.stopping.Store(test.isStopping)
 				accepted := make(chan struct{}, 100)
 				go func() {
 					for range cap(accepted) {
@@ -229,6 +237,33 @@ func TestPortWaitsForACrowd(t *testing.T) {
 					t.Errorf("the port has accepted %d connections, want %d", len(accepted), test.wantAccepted)
 				}
 			})
+		})
+	}
+}
+
+func TestShutdownServesARequestThatWaitsForItsTurn(t *testing.T) {
+	t.Parallel()
+	for name, isFirst := range map[string]bool{"the first request": true, "a later request": false} {
+		t.Run(name, func(t *testing.T) {
+			server := newServer(t, defaultOptions)
+			client, conn := connectTo(t, server.port())
+			conn.timed.openedAt = time.Now().Add(-2 * firstRequestGrace)
+			go server.serveConn(conn)
+			reader := bufio.NewReader(client)
+			if !isFirst {
+				expectServed(t, client, reader)
+			}
+
+			resume := delayNextRead(t, server)
+			testutil.Must(io.WriteString(client, "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\n"))
+			awaitQueuedRead(t, server)
+			server.listener.closeIdle()
+			testutil.Must(io.WriteString(client, "hello")) // needs another read, which must not be interrupted
+			resume(0)
+
+			if status, err := reader.ReadString('\n'); status != "HTTP/1.1 200 OK\r\n" {
+				t.Errorf("got %q and %v, want status 200", status, err)
+			}
 		})
 	}
 }
