@@ -2,9 +2,11 @@ package server
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 
 	"github.com/pires/go-proxyproto"
 )
@@ -62,16 +64,39 @@ func (c *proxiedConn) readHeader() error {
 		return err
 	}
 
-	source, _, isTCP := header.TCPAddrs()
-	if !isTCP || header.Command.IsLocal() { // for example, the load balancer's own health check
+	client := proxiedClient(header)
+	if !client.IsValid() {
 		c.conn.hasUnknownClient = true
 		return nil
 	}
 
-	c.conn.ip = source.AddrPort().Addr().Unmap()
+	c.conn.ip = client
 	if !c.conn.listener.count(c.conn) {
 		return io.EOF
 	}
 	c.conn.listener.joinTurnstile(c.conn)
 	return nil
+}
+
+// proxiedClient returns the client in a header. It is the zero Addr if there is none, as in the load balancer's own
+// health check.
+func proxiedClient(header *proxyproto.Header) netip.Addr {
+	source, _, isTCP := header.TCPAddrs()
+	if !isTCP || header.Command.IsLocal() {
+		return netip.Addr{}
+	}
+	return source.AddrPort().Addr().Unmap()
+}
+
+// peekProxiedClient returns the client in the header that has arrived on a socket, or else the zero Addr. It neither
+// waits nor consumes data.
+func peekProxiedClient(socket *net.TCPConn) netip.Addr {
+	start := make([]byte, proxyHeaderSize)
+	n := peekAvailable(socket, start)
+
+	header, err := proxyproto.Read(bufio.NewReaderSize(bytes.NewReader(start[:n]), proxyHeaderSize))
+	if err != nil {
+		return netip.Addr{}
+	}
+	return proxiedClient(header)
 }

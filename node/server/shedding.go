@@ -1,15 +1,19 @@
 package server
 
 import (
+	"cmp"
 	"math"
 	"net"
+	"net/netip"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
@@ -45,6 +49,9 @@ const (
 	// minCrowd is how many pieces of work must wait, for each core, before a port waits too. An address has at most one
 	// for each core (see [turnstile]), so a flood from a few addresses does not keep others from connecting.
 	minCrowd = 8
+
+	// minClients is from how many addresses the last 2*minClients late connections must come, for a backlog to stand.
+	minClients = 8
 
 	// shortBacklog is the backlog of an overloaded port. In a long one, all clients would wait until they give up.
 	shortBacklog = 128
@@ -121,16 +128,55 @@ func (s *Server) IsOverloaded() bool { return s.listener.shed.overload.hasHappen
 
 // backlog is the state of the kernel's queue of connections for one port. Only the port's goroutine uses it.
 type backlog struct {
-	saturation saturation // for how long all connections have waited for longer than targetDelay
-	isShort    bool
-	batch      int // connections that were accepted since the port last let them read
+	saturation  saturation // for how long the connections of many clients have all waited for over targetDelay
+	lateClients recentClients
+	isShort     bool
+	batch       int // connections that were accepted since the port last let them read
+}
+
+// recentClients holds the clients of the last connections, see [listener.peekClient].
+type recentClients [2 * minClients]netip.Addr
+
+func (r *recentClients) add(client netip.Addr) {
+	copy(r[1:], r[:])
+	r[0] = client
+}
+
+// areMany reports whether there are at least minClients. Each connection of a trusted proxy counts as another client.
+func (r *recentClients) areMany() bool {
+	clients := 0
+	for i, client := range r {
+		if !client.IsValid() || !slices.Contains(r[:i], client) {
+			clients++
+		}
+	}
+	return clients >= minClients
+}
+
+// peekClient returns the [Options.LimitAddr] of the client of an accepted socket. It consumes no data.
+func (l *listener) peekClient(socket *net.TCPConn) netip.Addr {
+	ip := remoteIP(socket)
+	if l.acceptsProxyHeader != nil && l.acceptsProxyHeader(ip) {
+		// A bug in a parser must not stop the node.
+		_ = panics.Catch(&l.log, "", func() error {
+			ip = cmp.Or(peekProxiedClient(socket), ip)
+			return nil
+		})
+	}
+	return l.limits.addr(ip)
 }
 
 // shedConn closes a socket that has waited in the backlog, if the port is overloaded and the client has left or is
 // about to. It also adjusts the length of the backlog.
 func (p *port) shedConn(socket *net.TCPConn, waited time.Duration) (isClosed bool) {
 	b := &p.backlog
-	if waited > targetDelay {
+	isLate := waited > targetDelay
+	if isLate {
+		b.lateClients.add(p.listener.peekClient(socket))
+	}
+
+	// A flood from a few addresses is no overload. It would fill a short backlog, and so keep all others out.
+	if isLate && b.lateClients.areMany() {
 		b.saturation.extend(time.Now())
 	} else {
 		b.saturation = saturation{}

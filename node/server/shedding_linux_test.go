@@ -2,9 +2,11 @@ package server
 
 import (
 	"bufio"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -161,7 +163,7 @@ func backlogLimit(p *port) (limit uint32) {
 
 func TestStandingBacklogIsShedAndShortened(t *testing.T) {
 	t.Parallel()
-	p := newServer(t, defaultOptions).port()
+	p := newServer(t, func(o *Options) { o.LimitAddr = trustLoopback }).port()
 	fullLimit := backlogLimit(p)
 
 	isShed := func(waited time.Duration) bool {
@@ -266,4 +268,105 @@ func TestShutdownServesARequestThatWaitsForItsTurn(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A flood would fill a short backlog, and the kernel would then drop the connections of all other clients.
+func TestOnlyManyClientsOverloadTheBacklog(t *testing.T) {
+	t.Parallel()
+	const conns = 64
+	inTurn := func(addresses int) func(int) int {
+		return func(conn int) int { return conn % addresses }
+	}
+	floodAmongOthers := func(conn int) int {
+		if conn%4 == 0 {
+			return conn
+		}
+		return 0
+	}
+
+	tests := []struct {
+		name               string
+		clientOf           func(conn int) int
+		isTrusted, isProxy bool
+
+		wantOverload bool
+	}{
+		{name: "one address", clientOf: inTurn(1)},
+		{name: "a few addresses", clientOf: inTurn(minClients - 1)},
+		{name: "one address among many others", clientOf: floodAmongOthers},
+		{name: "many addresses", clientOf: inTurn(minClients), wantOverload: true},
+		{name: "a trusted HTTP proxy", clientOf: inTurn(1), isTrusted: true, wantOverload: true},
+		{name: "one client with the PROXY protocol", clientOf: inTurn(1), isProxy: true},
+		{name: "many clients with the PROXY protocol", clientOf: inTurn(minClients), isProxy: true, wantOverload: true},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			p := newServer(t, func(o *Options) {
+				if test.isTrusted || test.isProxy {
+					o.LimitAddr = trustLoopback
+				}
+				if test.isProxy {
+					o.AcceptsProxyHeader = netip.Addr.IsLoopback
+				}
+			}).port()
+
+			for i := range conns {
+				host := byte(1 + test.clientOf(i))
+				sent := getRequest
+				dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}}
+				if test.isProxy {
+					sent = fmt.Sprintf("PROXY TCP4 192.0.2.%d 192.0.2.99 1000 80\r\n", host)
+					dialer.LocalAddr = nil
+				}
+				client := closeLater(t, testutil.Must(dialer.Dial("tcp", p.Addr().String())))
+				socket := testutil.Must(p.AcceptTCP())
+				testutil.Must(io.WriteString(client, sent))
+				testutil.Eventually(t, "the data has arrived", func() bool {
+					return peekAvailable(socket, make([]byte, len(sent))) == len(sent)
+				})
+
+				p.backlog.saturation.total = overloadTime
+				p.shedConn(socket, maxDelay)
+
+				if got := readAvailable(socket, make([]byte, len(sent))); got != len(sent) {
+					t.Errorf("%d of %d bytes are left to read", got, len(sent))
+				}
+				_ = socket.Close()
+			}
+
+			if p.backlog.isShort != test.wantOverload {
+				t.Errorf("the backlog is short: %t, want %t", p.backlog.isShort, test.wantOverload)
+			}
+		})
+	}
+}
+
+// The limit on file descriptors applies to the whole process. So this test is not parallel.
+func TestLackOfFileDescriptorsIsNoOverload(t *testing.T) {
+	p := newServer(t, defaultOptions).port()
+	p.backlog.saturation.total = overloadTime
+	dial(t, p.Addr().String())
+
+	var limit unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
+		t.Fatal(err)
+	}
+	setLimit := func(files uint64) {
+		if err := unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: files, Max: limit.Max}); err != nil {
+			t.Error(err)
+		}
+	}
+
+	synctest.Test(t, func(t *testing.T) {
+		setLimit(0)
+		go func() { _, _ = p.accept() }() // fails when the port is closed
+		synctest.Wait()
+		setLimit(limit.Cur)
+
+		if p.backlog.saturation.isOverload() {
+			t.Error("the wait for a file descriptor counts as overload")
+		}
+		_ = p.Close()
+		time.Sleep(acceptPause)
+	})
 }

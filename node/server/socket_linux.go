@@ -125,6 +125,12 @@ func readAvailable(conn *net.TCPConn, b []byte) (n int) {
 	return max(n, 0)
 }
 
+// peekAvailable is like readAvailable, but leaves the data for the next read.
+func peekAvailable(conn *net.TCPConn, b []byte) (n int) {
+	control(conn, func(fd int) { n, _, _ = unix.Recvfrom(fd, b, unix.MSG_PEEK) })
+	return max(n, 0)
+}
+
 // setBacklog changes how many connections the kernel accepts ahead of the port. It keeps those that it has, and drops
 // SYN packets while there are too many.
 func setBacklog(port *net.TCPListener, length int) {

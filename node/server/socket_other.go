@@ -27,6 +27,8 @@ func setBacklog(*net.TCPListener, int) {}
 
 func readAvailable(*net.TCPConn, []byte) int { return 0 }
 
+func peekAvailable(*net.TCPConn, []byte) int { return 0 }
+
 // The two functions below do nothing on this system, so a client that connects just as the port closes can lose its
 // request.
 
