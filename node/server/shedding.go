@@ -3,10 +3,12 @@ package server
 import (
 	"cmp"
 	"math"
+	"math/bits"
 	"net"
 	"net/netip"
 	"runtime"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -42,6 +44,10 @@ const (
 
 	// recentTime is how long a [recentEvent] is remembered.
 	recentTime = 5 * time.Second
+
+	// minAbandoned is how many of the last 64 late reads and connections must be abandoned, for clients to count as
+	// giving up. Some always are, such as a TCP health check, or the last bytes of a TLS connection.
+	minAbandoned = 8
 
 	// acceptBatch is how many connections a port accepts before it lets them read.
 	acceptBatch = 16
@@ -93,7 +99,10 @@ type shedStats struct {
 	streams     prometheus.Counter // refused HTTP/2 requests
 
 	overload recentEvent
-	givingUp recentEvent // a connection was abandoned
+	givingUp recentEvent // see minAbandoned
+
+	mu       sync.Mutex // guards lateWork
+	lateWork uint64     // a bit for each of the last late reads and connections: 1 if it was abandoned
 }
 
 func newShedStats(registry prometheus.Registerer) *shedStats {
@@ -112,12 +121,26 @@ func newShedStats(registry prometheus.Registerer) *shedStats {
 	return stats
 }
 
-func (s *shedStats) countAbandoned() {
-	s.abandoned.Inc()
-	s.givingUp.note()
+// countLate records a read or a connection that has waited for over targetDelay on an overloaded node.
+func (s *shedStats) countLate(isAbandoned bool) {
+	s.overload.note()
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.lateWork <<= 1
+	if isAbandoned {
+		s.abandoned.Inc()
+		s.lateWork |= 1
+	}
+
+	if bits.OnesCount64(s.lateWork) >= minAbandoned {
+		s.givingUp.note()
+		s.lateWork = 0 // or the next overload would begin with these
+	}
 }
 
-// isTooLate reports whether to refuse work that has waited for this long on an overloaded node. As long as all clients
+// isTooLate reports whether to refuse work that has waited for this long on an overloaded node. As long as the clients
 // are patient, as when the node catches up after a pause, each gets its response.
 func (s *shedStats) isTooLate(delay time.Duration) bool {
 	return delay > maxDelay && s.givingUp.hasHappened()
@@ -197,16 +220,15 @@ func (p *port) shedConn(socket *net.TCPConn, waited time.Duration) (isClosed boo
 	}
 
 	shed := p.listener.shed
-	shed.overload.note()
+	isAbandoned := peerClosed(socket)
+	shed.countLate(isAbandoned)
 
 	// A client that has waited for maxDelay would probably leave before its response, after a costly TLS handshake.
-	switch {
-	case peerClosed(socket):
-		shed.countAbandoned()
-	case shed.isTooLate(waited):
+	if !isAbandoned {
+		if !shed.isTooLate(waited) {
+			return false
+		}
 		shed.connections.Inc()
-	default:
-		return false
 	}
 
 	_ = socket.Close()
@@ -244,15 +266,14 @@ func (p *port) waitForCPU() {
 }
 
 // shedIfAbandoned reports whether to drop what was read late from the connection, because its client has left. The rest
-// of a request body, or the last message of a WebSocket, is never dropped.
+// of an HTTP/1.1 request, or the last message of a WebSocket, is never dropped. With HTTP/2, any frame may be: the
+// connection then ends, which aborts its streams, so a body without END_STREAM fails.
 func (c *Conn) shedIfAbandoned() bool {
 	isInRequest := c.session != nil && c.phase.Load() == busy
-	if isInRequest || !peerClosed(c.socket) {
-		return false
-	}
+	isAbandoned := !isInRequest && peerClosed(c.socket)
 
-	c.listener.shed.countAbandoned()
-	return true
+	c.listener.shed.countLate(isAbandoned)
+	return isAbandoned
 }
 
 // turn is the last turn that a connection has got for reading. Only the goroutine that reads uses it.

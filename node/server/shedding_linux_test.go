@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sys/unix"
 
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
@@ -183,7 +184,7 @@ func TestStandingBacklogIsShedAndShortened(t *testing.T) {
 		t.Errorf("a standing backlog is not shed, or has the limit %d", backlogLimit(p))
 	}
 
-	// That client has given up, so others are not served too late either.
+	// While clients give up, others are not served too late either.
 	p.listener.shed.givingUp.last.Store(new(time.Now().Add(time.Hour))) // outlasts a slow test
 	for waited, want := range map[time.Duration]bool{maxDelay: false, 2 * maxDelay: true} {
 		dial(t, p.Addr().String())
@@ -369,4 +370,26 @@ func TestLackOfFileDescriptorsIsNoOverload(t *testing.T) {
 		_ = p.Close()
 		time.Sleep(acceptPause)
 	})
+}
+
+// Otherwise, a TCP health check would turn the late responses of patient clients into 503s.
+func TestClientsGiveUpOnlyIfManyLeave(t *testing.T) {
+	t.Parallel()
+	for oneIn, want := range map[int]bool{1: true, 8: true, 10: false, 1000: false} {
+		synctest.Test(t, func(t *testing.T) {
+			shed := newShedStats(prometheus.NewRegistry())
+			for i := range 1000 {
+				shed.countLate(i%oneIn == 0)
+			}
+			if got := shed.isTooLate(time.Minute); got != want {
+				t.Errorf("if one in %d clients leaves, late work is refused: %t, want %t", oneIn, got, want)
+			}
+
+			time.Sleep(recentTime)
+			shed.countLate(false)
+			if shed.isTooLate(time.Minute) {
+				t.Errorf("one in %d clients has left long ago, and late work is still refused", oneIn)
+			}
+		})
+	}
 }

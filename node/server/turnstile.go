@@ -117,7 +117,6 @@ func (c *fairConn) Read(b []byte) (int, error) {
 		return n, err
 	}
 
-	c.conn.listener.shed.overload.note()
 	if c.conn.shedIfAbandoned() {
 		return 0, io.EOF
 	}
