@@ -2,10 +2,10 @@ package server
 
 import (
 	"errors"
-	"io"
 	"os"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/buffers"
 	"github.com/go-api-gateway-pro/gateway/internal/tlslimit"
 )
 
@@ -81,7 +81,7 @@ func (c *Conn) linger() {
 		}
 
 		_ = c.socket.SetReadDeadline(now.Add(lingerCheckInterval))
-		n, err := io.Copy(io.Discard, &fairConn{Conn: c.socket, conn: c})
+		n, err := buffers.Copy(fairDiscard{conn: c}, c.socket)
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return // the connection is closed or broken
 		}

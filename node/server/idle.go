@@ -56,6 +56,7 @@ func (l *listener) park(conn *Conn) {
 func (l *listener) unpark(conn *Conn) {
 	n, err := conn.Conn.Read(conn.firstByte[:])
 	conn.peeked = conn.firstByte[:n]
+	conn.turn.hasOnlyFirstByte = conn.records == nil // TLS has read a whole record
 
 	l.mu.Lock()
 	delete(l.parked, conn)

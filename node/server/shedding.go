@@ -280,19 +280,21 @@ func (c *Conn) shedIfAbandoned() bool {
 type turn struct {
 	delay   time.Duration // see [workQueue.wait]
 	streams int           // how many HTTP/2 requests it has brought
+
+	hasOnlyFirstByte bool // it was that of [listener.unpark], so the next read continues it
 }
 
 func (t turn) isLate() bool { return t.delay > targetDelay }
 
 // shedRequest responds with 503 if the HTTP/1.1 request that was just read has waited for too long. The caller must
 // then close the connection. The handler does not run, because that would cost almost as much as serving it.
-func (c *Conn) shedRequest() (isRefused bool) {
+func (c *Conn) shedRequest(isHead bool) (isRefused bool) {
 	if !c.listener.shed.isTooLate(c.turn.delay) {
 		return false
 	}
 
 	c.listener.shed.requests.Inc()
-	writeRefusal(c, "503 Service Unavailable", problem.Overloaded)
+	writeRefusal(c, "503 Service Unavailable", problem.Overloaded, isHead)
 	return true
 }
 

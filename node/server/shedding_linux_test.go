@@ -7,11 +7,14 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/valyala/fasthttp"
+	"golang.org/x/net/http2"
 	"golang.org/x/sys/unix"
 
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
@@ -391,5 +394,147 @@ func TestClientsGiveUpOnlyIfManyLeave(t *testing.T) {
 				t.Errorf("one in %d clients has left long ago, and late work is still refused", oneIn)
 			}
 		})
+	}
+}
+
+// What follows the dropped bytes could otherwise complete a request that has a gap.
+func TestNothingIsReadAfterDroppedData(t *testing.T) {
+	t.Parallel()
+	server := newServer(t, defaultOptions)
+	client, conn := connectTo(t, server.port())
+	defer conn.Close()
+
+	resume := delayNextRead(t, server)
+	testutil.Must(io.WriteString(client, getRequest))
+	closeWrite(t, client, conn.socket)
+
+	received := make(chan []byte)
+	go func() {
+		_, _ = conn.Read(make([]byte, 4))
+		received <- testutil.Must(io.ReadAll(conn))
+	}()
+	resume(maxDelay)
+
+	if got := <-received; len(got) > 0 {
+		t.Errorf("got %q after the dropped bytes", got)
+	}
+}
+
+// A close with unread data would reset the connection, and a client that still uploads would lose its response.
+func TestLingeringCloseIsNotShed(t *testing.T) {
+	t.Parallel()
+	server := newServer(t, defaultOptions)
+	client, conn := connectTo(t, server.port())
+	conn.mustLinger.Store(true)
+
+	resume := delayNextRead(t, server)
+	testutil.Must(io.WriteString(client, "the rest of a body"))
+	closeWrite(t, client, conn.socket)
+
+	closed := make(chan error)
+	go func() { closed <- conn.Close() }()
+	resume(maxDelay)
+	<-closed
+
+	if abandoned := metric.Value(server.listener.shed.abandoned); abandoned != 0 {
+		t.Errorf("%d connections are shed, want 0", abandoned)
+	}
+}
+
+// isAdmitted sends a byte, and reports whether its read goes before new work.
+func isAdmitted(t *testing.T, server *testServer, client net.Conn, text byte) bool {
+	resume := delayNextRead(t, server)
+	defer resume(0)
+	testutil.Must(client.Write([]byte{text}))
+	awaitQueuedRead(t, server)
+
+	q := server.listener.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.waiting[admittedWork]) == 1
+}
+
+func TestTrickledHeaderLosesItsPriority(t *testing.T) {
+	t.Parallel()
+	server := newServer(t, defaultOptions)
+	client, conn := connectTo(t, server.port())
+	go server.serveConn(conn)
+
+	for i := range maxEarlyReads + 1 {
+		if got, want := isAdmitted(t, server, client, getRequest[i]), i < maxEarlyReads; got != want {
+			t.Errorf("read %d goes before new work: %t, want %t", i, got, want)
+		}
+	}
+}
+
+func TestParkedConnectionWaitsOnceForARequest(t *testing.T) {
+	t.Parallel()
+	server := newServer(t, defaultOptions)
+	client, conn := connectTo(t, server.port())
+	conn.phase.Store(busy)
+	conn.startIdleTimeout()
+	server.listener.park(conn)
+
+	for i, want := range []bool{false, true, false} {
+		if got := isAdmitted(t, server, client, getRequest[i]); got != want {
+			t.Errorf("read %d goes before new work: %t, want %t", i, got, want)
+		}
+	}
+}
+
+func TestPipelinedRequestIsJudgedByItsOwnTurn(t *testing.T) {
+	t.Parallel()
+	handling, proceed := make(chan struct{}, 2), make(chan struct{})
+	server := newServer(t, func(o *Options) {
+		o.Handler = func(*fasthttp.RequestCtx, Request, error) {
+			handling <- struct{}{}
+			<-proceed
+		}
+	})
+	server.listener.shed.givingUp.last.Store(new(time.Now().Add(time.Hour))) // outlasts a slow test
+	client, conn := connectTo(t, server.port())
+	go server.serveConn(conn)
+
+	testutil.Must(io.WriteString(client, getRequest+"HEAD / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"))
+	<-handling
+	resume := delayNextRead(t, server)
+	close(proceed)
+	resume(2 * maxDelay)
+
+	got := string(testutil.Must(io.ReadAll(client)))
+	if !strings.HasPrefix(got, "HTTP/1.1 200") || !strings.Contains(got, "HTTP/1.1 503") {
+		t.Errorf("got %q, want a 200 and a 503", got)
+	}
+	if !strings.HasSuffix(got, "\r\n\r\n") {
+		t.Errorf("got %q, want no body for HEAD", got)
+	}
+}
+
+func TestDroppedHTTP2DataFailsItsRequest(t *testing.T) {
+	t.Parallel()
+	handling, bodyErr := make(chan struct{}), make(chan error, 1)
+	server := newServer(t, func(o *Options) {
+		o.Handler = func(ctx *fasthttp.RequestCtx, _ Request, _ error) {
+			close(handling)
+			_, err := io.ReadAll(ctx.RequestBodyStream())
+			bodyErr <- err
+		}
+	})
+	client, conn := connectTo(t, server.port())
+	go server.serveConn(conn)
+
+	const post = "\x83\x86\x84\x01\x01a" // POST http://a/ in HPACK
+	testutil.Must(io.WriteString(client, http2Opening))
+	framer := http2.NewFramer(client, nil)
+	_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte(post), EndHeaders: true})
+	<-handling
+
+	resume := delayNextRead(t, server)
+	_ = framer.WriteData(1, true, []byte("the body"))
+	closeWrite(t, client, conn.socket)
+	resume(maxDelay)
+
+	if err := <-bodyErr; err == nil {
+		t.Error("the request looks complete")
 	}
 }

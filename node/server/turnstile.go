@@ -84,6 +84,10 @@ func (l *listener) leaveTurnstileLocked(conn *Conn) {
 // bytesPerPass is how much a connection writes between two passes of the turnstile.
 const bytesPerPass = 256 << 10
 
+// maxEarlyReads is how many reads of a new connection go before those of open connections. That is enough for a TLS
+// handshake and a request. Without a limit, clients that send a header byte by byte would starve all others.
+const maxEarlyReads = 8
+
 // fairConn passes the turnstile of its client as it reads and writes. It sits below TLS, so that handshakes count too.
 type fairConn struct {
 	net.Conn
@@ -91,11 +95,16 @@ type fairConn struct {
 	conn    *Conn
 	written atomic.Int64 // bytes since the last pass in Write
 
-	hasReadFirstByte bool // the last read was that of [listener.unpark]
+	earlyReads  int  // how many of maxEarlyReads are used
+	isAbandoned bool // data was dropped, so nothing that follows it may be read
 }
 
 // Read implements [net.Conn].
 func (c *fairConn) Read(b []byte) (int, error) {
+	if c.isAbandoned {
+		return 0, io.EOF
+	}
+
 	n, err := c.Conn.Read(b)
 	if n == 0 {
 		return 0, err
@@ -104,13 +113,14 @@ func (c *fairConn) Read(b []byte) (int, error) {
 	// A new connection has waited in the backlog, and a parked one with the first byte of its request.
 	priority := newWork
 	var earlierDelay time.Duration
-	if c.hasReadFirstByte {
-		earlierDelay = c.conn.turn.delay
-	}
-	if c.conn.phase.Load() == fresh || c.hasReadFirstByte {
+	switch {
+	case c.conn.turn.hasOnlyFirstByte:
 		priority = admittedWork
+		earlierDelay = c.conn.turn.delay
+	case c.conn.phase.Load() == fresh && c.earlyReads < maxEarlyReads:
+		priority = admittedWork
+		c.earlyReads++
 	}
-	c.hasReadFirstByte = len(b) == len(c.conn.firstByte)
 
 	c.conn.turn = turn{delay: earlierDelay + c.conn.waitForTurn(priority)}
 	if !c.conn.turn.isLate() {
@@ -118,6 +128,7 @@ func (c *fairConn) Read(b []byte) (int, error) {
 	}
 
 	if c.conn.shedIfAbandoned() {
+		c.isAbandoned = true
 		return 0, io.EOF
 	}
 
@@ -133,4 +144,13 @@ func (c *fairConn) Write(b []byte) (int, error) {
 		c.conn.waitForTurn(newWork)
 	}
 	return n, err
+}
+
+// fairDiscard is like [io.Discard], but passes the turnstile of a connection with each write.
+type fairDiscard struct{ conn *Conn }
+
+// Write implements [io.Writer].
+func (d fairDiscard) Write(b []byte) (int, error) {
+	d.conn.waitForTurn(newWork)
+	return len(b), nil
 }
