@@ -1,7 +1,7 @@
 package server
 
 import (
-	"runtime"
+	"io"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -103,17 +103,25 @@ func TestOnlyAStandingQueueIsOverload(t *testing.T) {
 	}
 }
 
-// One core makes the order of the goroutines independent of the machine's load. So this test is not parallel.
-func TestPollBarrierLetsOtherGoroutinesRun(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+// A byte that stayed in the pipe would fill it in the end, and block the queue for good.
+func TestPollBarrierLeavesItsPipeEmpty(t *testing.T) {
+	t.Parallel()
 	barrier := testutil.Must(newPollBarrier())
+	defer barrier.close()
 
-	ran := make(chan struct{}, 1)
-	go func() { ran <- struct{}{} }()
-	barrier.wait()
-	if len(ran) == 0 {
-		t.Error("the barrier has not waited")
+	for range 3 {
+		barrier.wait()
 	}
+
+	_ = barrier.writer.Close()
+	if left := testutil.Must(io.ReadAll(barrier.reader)); len(left) > 0 {
+		t.Errorf("%d bytes are left in the pipe", len(left))
+	}
+}
+
+func TestClosedPollBarrierDoesNotBlock(t *testing.T) {
+	t.Parallel()
+	barrier := testutil.Must(newPollBarrier())
 
 	if err := barrier.close(); err != nil {
 		t.Error(err)
