@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
@@ -93,6 +94,8 @@ func (e *recentEvent) hasHappened() bool {
 
 // shedStats record what an overloaded node drops.
 type shedStats struct {
+	log zerolog.Logger
+
 	abandoned   prometheus.Counter // connections whose client had left
 	connections prometheus.Counter // refused connections from the backlog
 	requests    prometheus.Counter // refused HTTP/1.1 requests
@@ -105,10 +108,11 @@ type shedStats struct {
 	lateWork uint64     // a bit for each of the last late reads and connections: 1 if it was abandoned
 }
 
-func newShedStats(registry prometheus.Registerer) *shedStats {
+func newShedStats(log zerolog.Logger, registry prometheus.Registerer) *shedStats {
 	shed := metric.CounterVec(registry, "gateway_shed_total",
 		"Connections and requests that were dropped unprocessed, because the node was overloaded.", "kind")
 	stats := &shedStats{
+		log:         log,
 		abandoned:   shed.WithLabelValues("abandoned_connection"),
 		connections: shed.WithLabelValues("connection"),
 		requests:    shed.WithLabelValues("http1_request"),
@@ -123,10 +127,13 @@ func newShedStats(registry prometheus.Registerer) *shedStats {
 
 // countLate records a read or a connection that has waited for over targetDelay on an overloaded node.
 func (s *shedStats) countLate(isAbandoned bool) {
-	s.overload.note()
-
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
+	if !s.overload.hasHappened() {
+		s.log.Warn().Msg("node is overloaded, shedding load")
+	}
+	s.overload.note()
 
 	s.lateWork <<= 1
 	if isAbandoned {
@@ -205,12 +212,14 @@ func (p *port) shedConn(socket *net.TCPConn, waited time.Duration) (isClosed boo
 		b.saturation = saturation{}
 	}
 
+	// While clients give up, an empty backlog does not mean that the burst is over, and a long one would fill at once.
+	shed := p.listener.shed
 	isOverloaded := b.saturation.isOverload()
 	switch {
 	case isOverloaded && !b.isShort:
 		b.isShort = true
 		setBacklog(p.TCPListener, shortBacklog)
-	case !isOverloaded && b.isShort && !hasPendingConn(p.TCPListener):
+	case !isOverloaded && b.isShort && !shed.givingUp.hasHappened() && !hasPendingConn(p.TCPListener):
 		b.isShort = false
 		setBacklog(p.TCPListener, fullBacklog)
 	}
@@ -219,16 +228,21 @@ func (p *port) shedConn(socket *net.TCPConn, waited time.Duration) (isClosed boo
 		return false
 	}
 
-	shed := p.listener.shed
 	isAbandoned := peerClosed(socket)
 	shed.countLate(isAbandoned)
 
 	// A client that has waited for maxDelay would probably leave before its response, after a costly TLS handshake.
+	isTooLate := shed.isTooLate(waited)
+	if !isAbandoned && !isTooLate {
+		return false
+	}
 	if !isAbandoned {
-		if !shed.isTooLate(waited) {
-			return false
-		}
 		shed.connections.Inc()
+	}
+
+	// Thousands can have entered the backlog before it was shortened. Looking at each would take seconds.
+	if isTooLate {
+		shed.connections.Add(float64(trimBacklog(p.TCPListener, shortBacklog)))
 	}
 
 	_ = socket.Close()

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
 	"golang.org/x/net/http2"
 	"golang.org/x/sys/unix"
@@ -198,9 +199,68 @@ func TestStandingBacklogIsShedAndShortened(t *testing.T) {
 		_ = socket.Close()
 	}
 
+	if isShed(0) || backlogLimit(p) != min(shortBacklog, fullLimit) {
+		t.Errorf("while clients give up, an empty backlog is shed, or has the limit %d", backlogLimit(p))
+	}
+
+	p.listener.shed.givingUp.last.Store(nil)
 	if isShed(0) || backlogLimit(p) != fullLimit {
 		t.Errorf("an empty backlog is still shed, or has the limit %d", backlogLimit(p))
 	}
+}
+
+func TestEachOverloadIsLoggedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		logs := &testutil.Buffer{}
+		shed := newShedStats(zerolog.New(logs), prometheus.NewRegistry())
+
+		for _, pause := range []time.Duration{0, time.Second, recentTime} {
+			time.Sleep(pause)
+			shed.countLate(false)
+		}
+
+		if got := strings.Count(logs.String(), "node is overloaded"); got != 2 {
+			t.Errorf("two overloads have %d lines in the log: %s", got, logs)
+		}
+	})
+}
+
+// Otherwise, the node would spend the seconds after a burst on connections that nobody waits for.
+func TestLongBacklogIsTrimmedOnceClientsGiveUp(t *testing.T) {
+	t.Parallel()
+	const excess = 10
+	p := newServer(t, func(o *Options) { o.LimitAddr = trustLoopback }).port()
+	if backlogLimit(p) < 2*shortBacklog {
+		t.Skip("net.core.somaxconn is too low")
+	}
+
+	var clients []net.Conn
+	for range 2 + excess + shortBacklog {
+		clients = append(clients, dial(t, p.Addr().String()))
+	}
+	testutil.Eventually(t, "all are in the backlog", func() bool { return backlogLength(p) == len(clients) })
+	p.backlog.saturation.total = overloadTime
+
+	p.shedConn(closeLater(t, testutil.Must(p.AcceptTCP())).(*net.TCPConn), 2*maxDelay)
+	if got, want := backlogLength(p), len(clients)-1; got != want {
+		t.Errorf("the backlog has %d patient clients, want all %d", got, want)
+	}
+
+	p.listener.shed.givingUp.last.Store(new(time.Now().Add(time.Hour))) // outlasts a slow test
+	p.shedConn(testutil.Must(p.AcceptTCP()), 2*maxDelay)
+
+	next := closeLater(t, testutil.Must(p.AcceptTCP()))
+	if got, want := next.RemoteAddr().String(), clients[2+excess].LocalAddr().String(); got != want {
+		t.Errorf("the next client is %s, want %s, the oldest of the last %d", got, want, shortBacklog)
+	}
+}
+
+// backlogLength returns how many connections wait in the backlog of a port.
+func backlogLength(p *port) (length int) {
+	control(p.TCPListener, func(fd int) {
+		length = int(testutil.Must(unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)).Unacked)
+	})
+	return length
 }
 
 func TestPortWaitsForACrowd(t *testing.T) {
@@ -380,7 +440,7 @@ func TestClientsGiveUpOnlyIfManyLeave(t *testing.T) {
 	t.Parallel()
 	for oneIn, want := range map[int]bool{1: true, 8: true, 10: false, 1000: false} {
 		synctest.Test(t, func(t *testing.T) {
-			shed := newShedStats(prometheus.NewRegistry())
+			shed := newShedStats(zerolog.Nop(), prometheus.NewRegistry())
 			for i := range 1000 {
 				shed.countLate(i%oneIn == 0)
 			}

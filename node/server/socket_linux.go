@@ -137,6 +137,28 @@ func setBacklog(port *net.TCPListener, length int) {
 	control(port, func(fd int) { _ = unix.Listen(fd, length) })
 }
 
+// trimBacklog closes the oldest connections in the backlog until keep are left, and returns how many it has closed.
+// That takes two system calls for each, whereas [net.TCPListener.AcceptTCP] and Close take ten.
+func trimBacklog(port *net.TCPListener, keep int) (closed int) {
+	control(port, func(fd int) {
+		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+		if err != nil {
+			return
+		}
+
+		length := int(info.Unacked) // for a listening socket, this field has the length of the backlog
+		for closed < length-keep {
+			socket, _, err := unix.Accept4(fd, unix.SOCK_CLOEXEC)
+			if err != nil {
+				return
+			}
+			_ = unix.Close(socket)
+			closed++
+		}
+	})
+	return closed
+}
+
 // control calls use with the file descriptor of the socket. It does nothing if the socket is closed.
 func control(socket syscall.Conn, use func(fd int)) {
 	if raw, err := socket.SyscallConn(); err == nil {

@@ -25,6 +25,8 @@ func timeInBacklog(*net.TCPConn) time.Duration { return 0 }
 
 func setBacklog(*net.TCPListener, int) {}
 
+func trimBacklog(*net.TCPListener, int) int { return 0 }
+
 func readAvailable(*net.TCPConn, []byte) int { return 0 }
 
 func peekAvailable(*net.TCPConn, []byte) int { return 0 }
