@@ -112,10 +112,12 @@ func TestLogoutsInALoopAreBoundedAndHarmNobodyElse(t *testing.T) {
 			cookie := port.logIn("viewer")
 			port.logOut(cookie)
 			endedOfVera = append(endedOfVera, cookie)
+			synctest.Wait() // until the port has noticed that the connections are closed, or they would fill it
 		}
 
 		for _, cookie := range endedOfVera {
 			port.expectSession("an ended session of the viewer", cookie, 401)
+			synctest.Wait()
 		}
 		port.expectSession("a new session of the viewer", port.logIn("viewer"), 200)
 		port.expectSession("the ended session of another account", endedOfAda, 401)
