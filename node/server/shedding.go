@@ -216,10 +216,9 @@ func (p *port) shedConn(socket *net.TCPConn, waited time.Duration) (isClosed boo
 	shed := p.listener.shed
 	isOverloaded := b.saturation.isOverload()
 	switch {
-	case isOverloaded && !b.isShort:
-		b.isShort = true
-		setBacklog(p.TCPListener, shortBacklog)
-	case !isOverloaded && b.isShort && !shed.givingUp.hasHappened() && !hasPendingConn(p.TCPListener):
+	case isOverloaded:
+		p.shortenBacklog()
+	case b.isShort && !shed.givingUp.hasHappened() && !hasPendingConn(p.TCPListener):
 		b.isShort = false
 		setBacklog(p.TCPListener, fullBacklog)
 	}
@@ -249,6 +248,13 @@ func (p *port) shedConn(socket *net.TCPConn, waited time.Duration) (isClosed boo
 	return true
 }
 
+func (p *port) shortenBacklog() {
+	if !p.backlog.isShort {
+		p.backlog.isShort = true
+		setBacklog(p.TCPListener, shortBacklog)
+	}
+}
+
 // waitForCPU holds the port back before it accepts a connection, as far as the node is behind.
 func (p *port) waitForCPU() {
 	// The backlog no longer grows, and emptying it slowly would use up the drain timeout.
@@ -261,6 +267,11 @@ func (p *port) waitForCPU() {
 
 	// The node has enough work. One connection for each pass through the queue keeps it open to new clients.
 	if state := queue.state(); state.length >= crowd && state.delay > targetDelay {
+		// At this pace, shedConn would need seconds to notice the overload, and the backlog would fill meanwhile.
+		if state.isOverloaded {
+			p.shortenBacklog()
+		}
+
 		queue.wait(newWork, time.Time{})
 		return
 	}

@@ -255,6 +255,32 @@ func TestLongBacklogIsTrimmedOnceClientsGiveUp(t *testing.T) {
 	}
 }
 
+func TestOverloadedQueueShortensTheBacklog(t *testing.T) {
+	t.Parallel()
+	for _, standsFor := range []time.Duration{overloadTime / 2, overloadTime} {
+		p := newServer(t, defaultOptions).port()
+		want := backlogLimit(p)
+		if standsFor == overloadTime {
+			want = min(shortBacklog, want)
+		}
+
+		synctest.Test(t, func(t *testing.T) {
+			q := newFullQueue(t)
+			q.add(minCrowd, newWork)
+			q.saturation.total = standsFor
+			time.Sleep(maxDelay)
+
+			p.listener.queue = q.workQueue
+			go p.waitForCPU()
+			synctest.Wait()
+		})
+
+		if got := backlogLimit(p); got != want {
+			t.Errorf("the queue has stood for %v, and the backlog has the limit %d, want %d", standsFor, got, want)
+		}
+	}
+}
+
 // backlogLength returns how many connections wait in the backlog of a port.
 func backlogLength(p *port) (length int) {
 	control(p.TCPListener, func(fd int) {

@@ -139,15 +139,19 @@ func (q *workQueue) beginRound() (isEmpty bool) {
 
 // queueState is a snapshot of a [workQueue].
 type queueState struct {
-	length int
-	delay  time.Duration // how long the next new work has waited
+	length       int
+	delay        time.Duration // how long the next new work has waited
+	isOverloaded bool
 }
 
 func (q *workQueue) state() queueState {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	state := queueState{length: len(q.waiting[admittedWork]) + len(q.waiting[newWork])}
+	state := queueState{
+		length:       len(q.waiting[admittedWork]) + len(q.waiting[newWork]),
+		isOverloaded: q.saturation.isOverload(),
+	}
 	if waiting := q.waiting[newWork]; len(waiting) > 0 {
 		state.delay = time.Since(waiting[0].since)
 	}
