@@ -296,8 +296,10 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 }
 
 // One request revalidates an expired answer. All others use the stale one, and do not wait.
+//
+// It is not parallel. Its requests come from one address, so each would wait at the turnstile for all goroutines of
+// the other tests.
 func TestForwardAuthRevalidatesAnswerOnce(t *testing.T) {
-	t.Parallel()
 	const clients = 1000 // arbitrary
 	var calls atomic.Int32
 	othersAreServed := make(chan struct{})
