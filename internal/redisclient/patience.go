@@ -6,11 +6,12 @@ import (
 	"net"
 	"os"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
 
 // A node that is short of CPU sends its calls and reads their replies late. That is no failure of Redis, and any client
-// can cause it. So a wait for a reply goes on after its timeout while the node is behind, see [Health.Await] and
-// [patientConn]. The deadline of a whole call or dial is set once, and allows for the lag at that time.
+// can cause it. So every timeout of this package is extended while the node is behind.
 
 const (
 	// patienceFactor is how many times its lag a node waits longer. A call lags at each of its steps, and behind each
@@ -50,20 +51,53 @@ func (p *patience) remains() bool {
 	return lag > 0 && time.Since(p.timedOutAt) < extensionFor(p.longestLag)
 }
 
-// WithTimeout is like [context.WithTimeout], but adds up to 3 s if this node is behind now.
+// WithTimeout is like [context.WithTimeout], but the timeout is extended while this node is behind. So the context has
+// no deadline of its own.
 func (c *Client) WithTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	return withTimeout(ctx, timeout, c.lag)
 }
 
 // withTimeout implements [Client.WithTimeout].
-func withTimeout(ctx context.Context, timeout time.Duration, lag LagFunc) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(ctx, timeout+extensionFor(lag()))
+func withTimeout(parent context.Context, timeout time.Duration, lag LagFunc) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(parent)
+
+	timer := time.AfterFunc(timeout, func() {
+		p := patience{lag: lag}
+		for ctx.Err() == nil && p.remains() {
+			deadline.Sleep(ctx, patienceStep)
+		}
+		cancel(context.DeadlineExceeded)
+	})
+
+	stop := func() {
+		timer.Stop()
+		cancel(context.Canceled)
+	}
+	return timeoutContext{Context: ctx, parent: parent}, stop
 }
 
+// timeoutContext is a context that is canceled by a timer, and then reports a timeout instead of a cancellation.
+// Callers tell by that whether Redis was too slow.
+type timeoutContext struct {
+	context.Context
+
+	parent context.Context
+}
+
+// Err implements [context.Context].
+func (c timeoutContext) Err() error {
+	err := c.Context.Err()
+	if err != nil && errors.Is(context.Cause(c.Context), context.DeadlineExceeded) {
+		return context.DeadlineExceeded
+	}
+	return err
+}
+
+// Value implements [context.Context]. It skips the embedded context, which package context would find through Value.
+// A derived context would then copy its error, and not call [timeoutContext.Err].
+func (c timeoutContext) Value(key any) any { return c.parent.Value(key) }
+
 // patientConn is a connection whose read deadline is extended while this node is behind.
-//
-// A read timeout that always included maxPatience would be simpler. But go-redis waits three times for a sentinel that
-// hangs, so a failover would then take 9 s longer (TestClientLeavesHungSentinel).
 type patientConn struct {
 	net.Conn
 

@@ -3,6 +3,7 @@ package redisclient
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"net"
 	"sync/atomic"
 	"testing"
@@ -36,6 +37,16 @@ func TestTimeoutIsExtendedOnlyWhileTheNodeIsBehind(t *testing.T) {
 		"a request": func(lag LagFunc) error {
 			health := NewHealth(&Client{Timeout: timeout, lag: lag}, HealthOptions{})
 			return health.Await(context.Background(), nil, time.NewTimer(time.Hour))
+		},
+		"a context": func(lag LagFunc) error {
+			ctx, cancel := withTimeout(context.Background(), timeout, lag)
+			defer cancel()
+
+			// A dial uses a derived context, and must fail with a timeout too.
+			derived, cancelDerived := context.WithCancel(ctx)
+			defer cancelDerived()
+			<-derived.Done()
+			return derived.Err()
 		},
 		"a read": func(lag LagFunc) error {
 			silent, _ := net.Pipe()
@@ -71,33 +82,6 @@ func TestTimeoutIsExtendedOnlyWhileTheNodeIsBehind(t *testing.T) {
 	}
 }
 
-func TestDeadlineOfACallAllowsForTheLag(t *testing.T) {
-	t.Parallel()
-	const timeout = 100 * time.Millisecond
-	tests := []struct {
-		name      string
-		lag, want time.Duration
-	}{
-		{"not behind", 0, timeout},
-		{"a small lag counts 50 times", 6 * time.Millisecond, timeout + 300*time.Millisecond},
-		{"a large lag adds 3 s", time.Second, timeout + 3*time.Second},
-	}
-	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				client := &Client{lag: func() time.Duration { return test.lag }}
-
-				ctx, cancel := client.WithTimeout(t.Context(), timeout)
-				defer cancel()
-
-				if end, _ := ctx.Deadline(); time.Until(end) != test.want {
-					t.Errorf("the call gets %s, want %s", time.Until(end), test.want)
-				}
-			})
-		})
-	}
-}
-
 func TestExtensionFollowsTheLongestLag(t *testing.T) {
 	t.Parallel()
 	const ms = time.Millisecond
@@ -125,6 +109,19 @@ func TestExtensionFollowsTheLongestLag(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestCanceledContextIsNoTimeout(t *testing.T) {
+	t.Parallel()
+	parent, cancelParent := context.WithCancel(t.Context())
+	ctx, cancel := withTimeout(parent, time.Hour, noLag)
+	defer cancel()
+
+	cancelParent()
+
+	if err := ctx.Err(); !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want a cancellation", err)
 	}
 }
 
