@@ -27,8 +27,8 @@ import (
 //  2. While the node is overloaded, it closes a connection unread if the client has left, and shortens the backlog.
 //  3. Connections that are open already can hold more requests than the node can serve in time. Once clients give up,
 //     it refuses what has waited for maxDelay, and closes the connection.
-//  4. HTTP/2 needs no new connections for more requests, so an overloaded node serves one stream of each late read,
-//     as it would for HTTP/1.1, and refuses the others.
+//  4. HTTP/2 needs no new connections for more requests. Once clients give up, the node serves one stream of each late
+//     read, as it would for HTTP/1.1, and refuses the others.
 //
 // As in CoDel (RFC 8289), a queue that empties has only absorbed a burst, however long it was. Overload is a standing
 // queue: one that has not been empty for overloadTime.
@@ -125,7 +125,7 @@ func newShedStats(log zerolog.Logger, registry prometheus.Registerer) *shedStats
 	return stats
 }
 
-// countLate records a read or a connection that has waited for over targetDelay on an overloaded node.
+// countLate records a read, connection or stream that has waited for over targetDelay on an overloaded node.
 func (s *shedStats) countLate(isAbandoned bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -137,7 +137,6 @@ func (s *shedStats) countLate(isAbandoned bool) {
 
 	s.lateWork <<= 1
 	if isAbandoned {
-		s.abandoned.Inc()
 		s.lateWork |= 1
 	}
 
@@ -235,7 +234,9 @@ func (p *port) shedConn(socket *net.TCPConn, waited time.Duration) (isClosed boo
 	if !isAbandoned && !isTooLate {
 		return false
 	}
-	if !isAbandoned {
+	if isAbandoned {
+		shed.abandoned.Inc()
+	} else {
 		shed.connections.Inc()
 	}
 
@@ -298,13 +299,17 @@ func (c *Conn) shedIfAbandoned() bool {
 	isAbandoned := !isInRequest && peerClosed(c.socket)
 
 	c.listener.shed.countLate(isAbandoned)
+	if isAbandoned {
+		c.listener.shed.abandoned.Inc()
+	}
 	return isAbandoned
 }
 
 // turn is the last turn that a connection has got for reading. Only the goroutine that reads uses it.
 type turn struct {
-	delay   time.Duration // see [workQueue.wait]
-	streams int           // how many HTTP/2 requests it has brought
+	delay    time.Duration // see [workQueue.wait]
+	streams  int           // how many HTTP/2 requests it has brought
+	hasReset bool          // it has brought an RST_STREAM
 
 	hasOnlyFirstByte bool // it was that of [listener.unpark], so the next read continues it
 }
@@ -323,13 +328,24 @@ func (c *Conn) shedRequest(isHead bool) (isRefused bool) {
 	return true
 }
 
+// countReset records that an HTTP/2 client has given up on a request. It counts once for each late read, so that one
+// client cannot decide for all.
+func (c *Conn) countReset() {
+	if c.turn.isLate() && !c.turn.hasReset {
+		c.turn.hasReset = true
+		c.listener.shed.countLate(true)
+	}
+}
+
 // shedStream reports whether to refuse an HTTP/2 request that was just read from the connection.
 func (c *Conn) shedStream() bool {
+	shed := c.listener.shed
+
 	c.turn.streams++
-	if !c.turn.isLate() || c.turn.streams == 1 {
+	if !c.turn.isLate() || c.turn.streams == 1 || !shed.givingUp.hasHappened() {
 		return false
 	}
 
-	c.listener.shed.streams.Inc()
+	shed.streams.Inc()
 	return true
 }

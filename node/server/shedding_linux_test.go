@@ -2,6 +2,7 @@ package server
 
 import (
 	"bufio"
+	"bytes"
 	"fmt"
 	"io"
 	"net"
@@ -140,21 +141,52 @@ func TestOverloadDropsNoPartOfARequest(t *testing.T) {
 
 func TestLateReadBringsOneHTTP2Request(t *testing.T) {
 	t.Parallel()
-	for delay, wantServed := range map[time.Duration]int64{targetDelay: 5, maxDelay: 1} {
-		server := newServer(t, defaultOptions)
-		client, conn := connectTo(t, server.port())
-		go server.serveConn(conn)
+	const requests = 20
+	tests := []struct {
+		name         string
+		delay        time.Duration
+		resets       uint32 // the client has reset this many of its last requests
+		abandoned    int    // so many other clients have just left
+		othersGiveUp bool
 
-		resume := delayNextRead(t, server)
-		testutil.Must(io.WriteString(client, http2Requests(5)))
-		resume(delay)
+		wantServed int64
+	}{
+		{name: "a short wait", delay: targetDelay, othersGiveUp: true, wantServed: requests},
+		{name: "patient clients are served however late", delay: time.Minute, wantServed: requests},
+		{name: "a late read while others give up", delay: maxDelay, othersGiveUp: true, wantServed: 1},
+		{name: "one client cannot give up for all", delay: maxDelay, resets: 10, wantServed: requests - 10},
+		{name: "a reset counts as giving up", delay: maxDelay, resets: 1, abandoned: minAbandoned - 1, wantServed: 1},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			server := newServer(t, defaultOptions)
+			shed := server.listener.shed
+			client, conn := connectTo(t, server.port())
+			go server.serveConn(conn)
+			if test.othersGiveUp {
+				shed.givingUp.last.Store(new(time.Now().Add(time.Hour))) // outlasts a slow test
+			}
+			for range test.abandoned {
+				shed.countLate(true)
+			}
 
-		testutil.Eventually(t, "each request is served or refused", func() bool {
-			return server.requests.Load()+int64(metric.Value(server.listener.shed.streams)) == 5
+			sent := bytes.NewBufferString(http2Requests(requests))
+			for i := range test.resets {
+				lastID := uint32(2*requests - 1)
+				_ = http2.NewFramer(sent, nil).WriteRSTStream(lastID-2*i, http2.ErrCodeCancel) // a buffer cannot fail
+			}
+			resume := delayNextRead(t, server)
+			testutil.Must(sent.WriteTo(client))
+			resume(test.delay)
+
+			testutil.Eventually(t, "each request is served, refused or reset", func() bool {
+				return server.requests.Load()+int64(metric.Value(shed.streams)) >= int64(requests-test.resets) &&
+					server.requests.Load() >= test.wantServed
+			})
+			if served := server.requests.Load(); served != test.wantServed {
+				t.Errorf("%d requests are served, want %d", served, test.wantServed)
+			}
 		})
-		if served := server.requests.Load(); served != wantServed {
-			t.Errorf("after %v, %d requests are served, want %d", delay, served, wantServed)
-		}
 	}
 }
 

@@ -43,6 +43,9 @@ type Server struct {
 	// ClientOf returns the client that has sent a request, if the peer is a trusted proxy. Otherwise it returns an
 	// invalid address. If it is nil, no peer is treated as a proxy.
 	ClientOf func(net.Conn, *fasthttp.RequestHeader) netip.Addr
+	// OnReset is called when a client resets a stream, even one that has ended. It runs in the reader of the
+	// connection, and must not block. It can be nil.
+	OnReset func(net.Conn)
 	// Log receives reports of panics.
 	Log zerolog.Logger
 

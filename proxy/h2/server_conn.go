@@ -96,6 +96,9 @@ func (c *serverConn) handle(f *frame) error {
 		if err != nil {
 			return err
 		}
+		if c.server.OnReset != nil {
+			c.server.OnReset(c.net)
+		}
 		return c.addStreamGlitches(s, resetGlitches)
 	}
 
