@@ -113,7 +113,7 @@ func TestUpstreamsThatHangTogetherGetEqualShares(t *testing.T) {
 	}
 }
 
-// In each case, the shop takes what it can of 800 units beside those of another holder, and is then refused.
+// In each case, the shop takes what it can of 800 units while another holder has some, and is then refused.
 func TestRefusalNamesTheLargestShare(t *testing.T) {
 	t.Parallel()
 	tests := []struct {

@@ -97,7 +97,7 @@ func (c *Conn) markBusy(readErr error) error {
 		return net.ErrClosed
 	}
 
-	// The request had arrived, and was waiting for its turn. The lock puts this deadline after that of closeIdle.
+	// The request had arrived, and was queued. The lock makes this deadline replace the one from closeIdle.
 	c.listener.mu.Lock()
 	defer c.listener.mu.Unlock()
 	c.startReadTimeout()

@@ -66,7 +66,7 @@ const (
 	fullBacklog = math.MaxInt32
 )
 
-// saturation measures for how long a queue has been standing. The zero value is that of an empty queue.
+// saturation measures for how long a queue has been standing. The zero value means an empty queue.
 type saturation struct {
 	total    time.Duration
 	lastStep time.Time
@@ -311,7 +311,7 @@ type turn struct {
 	streams  int           // how many HTTP/2 requests it has brought
 	hasReset bool          // it has brought an RST_STREAM
 
-	hasOnlyFirstByte bool // it was that of [listener.unpark], so the next read continues it
+	hasOnlyFirstByte bool // [listener.unpark] has read one byte, so the next read continues it
 }
 
 func (t turn) isLate() bool { return t.delay > targetDelay }

@@ -25,7 +25,7 @@ import (
 
 const getRequest = "GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 
-// delayNextRead makes the next read of a server wait for its turn. The returned function ends the wait as if it had
+// delayNextRead makes the next read of a server wait in the queue. The returned function ends the wait as if it had
 // lasted for delay on an overloaded node, or on a node that is not overloaded if delay is 0.
 func delayNextRead(t *testing.T, s *testServer) (resume func(delay time.Duration)) {
 	q := s.listener.queue
@@ -263,7 +263,7 @@ func TestLongBacklogIsTrimmedOnceClientsGiveUp(t *testing.T) {
 	const excess = 10
 	p := newServer(t, func(o *Options) { o.LimitAddr = trustLoopback }).port()
 	if backlogLimit(p) < 2*shortBacklog {
-		t.Skip("net.core.somaxconn is too low")
+		testutil.NotRun(t, "trimming a long backlog", "net.core.somaxconn is too low")
 	}
 
 	var clients []net.Conn

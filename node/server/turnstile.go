@@ -25,7 +25,7 @@ type turnstile struct {
 }
 
 // waitForTurn blocks until new work of the connection may start. It waits for the client's earlier work to pass the
-// turnstile, for the node's [workQueue], and for the goroutines that are ready to run. The result is that of
+// turnstile, for the node's [workQueue], and for the goroutines that are ready to run. It returns the delay from
 // [workQueue.wait].
 func (c *Conn) waitForTurn(p priority) (delay time.Duration) {
 	var since time.Time
@@ -84,7 +84,7 @@ func (l *listener) leaveTurnstileLocked(conn *Conn) {
 // bytesPerPass is how much a connection writes between two passes of the turnstile.
 const bytesPerPass = 256 << 10
 
-// maxEarlyReads is how many reads of a new connection go before those of open connections. That is enough for a TLS
+// maxEarlyReads is how many reads of a new connection have priority over open connections. That is enough for a TLS
 // handshake and a request. Without a limit, clients that send a header byte by byte would starve all others.
 const maxEarlyReads = 8
 
