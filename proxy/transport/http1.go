@@ -310,9 +310,9 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 	}
 
 	// Restore the deadline even after an error, because the rest of the response still has to be read.
-	deadlineErr := c.SetDeadline(deadline)
+	_ = c.SetDeadline(deadline) // if the connection is closed, Read fails too, unless the response is buffered
 	if err == nil {
-		return deadlineErr == nil, deadlineErr
+		return true, nil
 	}
 	return c.wrote && !isTimeout(err), err
 }
