@@ -89,6 +89,20 @@ func bindProcess(core int) error {
 	return nil
 }
 
+// OnProxyCore calls start, and binds the processes that it starts to the core of the proxies.
+func (e *Env) OnProxyCore(start func()) {
+	e.tb.Helper()
+	bind := func(core int) {
+		if err := bindProcess(core); err != nil {
+			e.tb.Fatalf("cannot bind the benchmark to core %d: %v", core, err)
+		}
+	}
+
+	bind(proxyCore)
+	defer bind(otherCore)
+	start()
+}
+
 // WithUpstream returns the same environment with another upstream.
 func (e *Env) WithUpstream(addr string) *Env {
 	other := *e

@@ -19,7 +19,8 @@ const (
 	haproxy = "haproxy"
 )
 
-// front is a trusted proxy between the clients and the gateway. Its CPU is not limited.
+// front is a trusted proxy between the clients and the gateway. Its CPU is not limited. It runs on the core of
+// the gateway, which is mostly idle, because the clients need all of the other one.
 type front int
 
 const (
@@ -119,7 +120,7 @@ func (s scenario) startGateway(tb testing.TB, env *benchenv.Env) (proxy *benchen
 
 	switch s.front {
 	case tcpFront:
-		cluster.StartBalancer()
+		env.OnProxyCore(cluster.StartBalancer)
 		return proxy, cluster.Balancer.Addr
 	case httpFront:
 		return proxy, startHTTPFront(tb, env, proxy.Addr)
@@ -147,13 +148,14 @@ http {
   }
 }`
 
-// startHTTPFront starts an [httpFront] on the core of the clients, and returns its address.
+// startHTTPFront starts an [httpFront], and returns its address.
 func startHTTPFront(tb testing.TB, env *benchenv.Env, gatewayAddr string) string {
 	dir := tb.TempDir()
 	addr := env.Addr()
 	config := env.File("front.conf", fmt.Sprintf(httpFrontConfig, dir, gatewayAddr, addr))
 
-	process := harness.StartServer(tb, exec.Command("nginx", "-c", config, "-p", dir))
-	process.WaitForPort(tb, addr)
+	env.OnProxyCore(func() {
+		harness.StartServer(tb, exec.Command("nginx", "-c", config, "-p", dir)).WaitForPort(tb, addr)
+	})
 	return addr
 }

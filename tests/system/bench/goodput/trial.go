@@ -49,7 +49,7 @@ type trial struct {
 
 // outcome is the result of a trial.
 type outcome struct {
-	capacity    float64  // requests per second
+	capacity    float64  // requests per second, during the burst
 	burst, calm []second // the requests that were due in each second
 	gateway     []string // the last columns, which the other proxies lack
 }
@@ -57,34 +57,66 @@ type outcome struct {
 // second counts the outcomes of requests.
 type second struct{ sent, served, badGateway, otherStatus atomic.Int64 }
 
-func (t trial) run(tb testing.TB, env *benchenv.Env) outcome {
-	plan := choosePlan()
+// target is a running proxy with its clients.
+type target struct {
+	*benchenv.Proxy
+
+	clients []client
+}
+
+// start starts a proxy, and connects its clients.
+func (t trial) start(tb testing.TB, env *benchenv.Env, plan plan) target {
 	proxy, addr := t.scenario.start(tb, env, t.proxy)
-	defer proxy.Kill()
 
 	clients := make([]client, plan.clients)
 	for i := range clients {
 		clients[i] = newClient(t.scenario, i, addr)
-		defer clients[i].close()
 	}
 	t.connect(tb, clients)
-	measureCapacity(clients, plan.capacityTime/6) // fills pools and caches, which takes too long with little CPU
 
-	release := throttle(tb, proxy)
-	o := outcome{
-		capacity: measureCapacity(clients, plan.capacityTime),
-		burst:    make([]second, plan.burstSeconds),
-		calm:     make([]second, plan.calmSeconds),
-		gateway:  []string{"", ""},
+	started := target{Proxy: proxy, clients: clients}
+	started.measureCapacity(plan.capacityTime / 6) // fills pools and caches, which takes too long with little CPU
+	return started
+}
+
+func (t target) close() {
+	for _, c := range t.clients {
+		c.close()
 	}
-	if o.capacity == 0 {
+	t.Kill()
+}
+
+func (t trial) run(tb testing.TB, env *benchenv.Env) outcome {
+	plan := choosePlan()
+	proxy := t.start(tb, env, plan)
+	defer proxy.close()
+
+	// A shared machine changes its speed within seconds. So a twin on the same core shows the capacity during the burst.
+	twin := t.start(tb, env, plan)
+	defer twin.close()
+
+	release := throttle(tb, proxy.Proxy)
+	defer throttle(tb, twin.Proxy)()
+
+	rate := proxy.measureCapacity(plan.capacityTime)
+	if rate == 0 {
 		tb.Fatalf("%s has served nothing in the scenario %s", t.proxy, t.scenario.name)
 	}
 
-	var requests sync.WaitGroup
-	sendAtRate(&requests, clients, t.times*o.capacity, o.burst)
-	sendAtRate(&requests, clients, calmLoad*o.capacity, o.calm)
-	requests.Wait()
+	o := outcome{
+		burst:   make([]second, plan.burstSeconds),
+		calm:    make([]second, plan.calmSeconds),
+		gateway: []string{"", ""},
+	}
+
+	var running sync.WaitGroup
+	capacity := make(chan float64, 1)
+	running.Go(func() { capacity <- twin.measureCapacity(time.Duration(plan.burstSeconds) * time.Second) })
+	sendAtRate(&running, proxy.clients, t.times*rate, o.burst)
+
+	sendAtRate(&running, proxy.clients, calmLoad*rate, o.calm)
+	running.Wait()
+	o.capacity = <-capacity
 	release()
 
 	if proxy.Node != nil {
@@ -99,6 +131,7 @@ func (t trial) run(tb testing.TB, env *benchenv.Env) outcome {
 		}
 	}
 	if *verbose {
+		tb.Logf("capacity before the burst: %.0f/s", rate)
 		printSeconds(tb, "burst", o.burst)
 		printSeconds(tb, "calm", o.calm)
 	}
@@ -125,9 +158,12 @@ func (t trial) connect(tb testing.TB, clients []client) {
 	}
 }
 
-// measureCapacity returns how many requests per second are served in a closed loop. The clients take turns, with enough
-// requests at a time to keep a proxy busy, but too few to overload it. The first third of the time is for warming up.
-func measureCapacity(clients []client, duration time.Duration) float64 {
+// measureCapacity returns how many requests per second the proxy serves with its share of a core, in a closed loop. The
+// clients take turns, with enough requests at a time to keep it busy, but too few to overload it. The first tenth of the
+// time is for warming up.
+//
+// It divides by the CPU time, so that clients that fall behind do not lower the result.
+func (t target) measureCapacity(duration time.Duration) float64 {
 	const timeout = 10 * time.Second
 	const concurrency = 64
 
@@ -137,7 +173,7 @@ func measureCapacity(clients []client, duration time.Duration) float64 {
 	for range concurrency {
 		running.Go(func() {
 			for !isOver.Load() {
-				c := clients[int(sent.Add(1))%len(clients)]
+				c := t.clients[int(sent.Add(1))%len(t.clients)]
 				if c.get(time.Now().Add(timeout)) == http.StatusOK {
 					served.Add(1)
 				}
@@ -147,12 +183,13 @@ func measureCapacity(clients []client, duration time.Duration) float64 {
 	defer running.Wait()
 	defer isOver.Store(true)
 
-	time.Sleep(duration / 3)
+	time.Sleep(duration / 10)
 	served.Store(0)
-	start := time.Now()
+	start := t.CPU()
 
-	time.Sleep(duration * 2 / 3)
-	return float64(served.Load()) / time.Since(start).Seconds()
+	time.Sleep(duration * 9 / 10)
+	cpuSeconds := (t.CPU() - start).Seconds()
+	return *share * float64(served.Load()) / cpuSeconds
 }
 
 // sendAtRate sends requests from random clients in an open loop: evenly spaced, whatever becomes of them. It returns
