@@ -18,6 +18,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/proxy/h2"
 )
 
 // Load shedding. A refusal costs a large part of what a request costs, so a node cannot refuse four of five requests
@@ -28,7 +29,7 @@ import (
 //  3. Connections that are open already can hold more requests than the node can serve in time. Once clients give up,
 //     it refuses what has waited for maxDelay, and closes the connection.
 //  4. HTTP/2 needs no new connections for more requests. Once clients give up, the node serves one stream of each late
-//     read, as it would for HTTP/1.1, and refuses the others.
+//     turn, as it would for HTTP/1.1, and refuses the others.
 //
 // As in CoDel (RFC 8289), a queue that empties has only absorbed a burst, however long it was. Overload is a standing
 // queue: one that has not been empty for overloadTime.
@@ -160,7 +161,8 @@ type backlog struct {
 	saturation  saturation // for how long the connections of many clients have all waited for over targetDelay
 	lateClients recentClients
 	isShort     bool
-	batch       int // connections that were accepted since the port last let them read
+	isHeld      bool // the node has enough work without new connections, see [port.waitForCPU]
+	batch       int  // connections that were accepted since the port last let them read
 }
 
 // recentClients holds the clients of the last connections, see [listener.peekClient].
@@ -240,8 +242,9 @@ func (p *port) shedConn(socket *net.TCPConn, waited time.Duration) (isClosed boo
 		shed.connections.Inc()
 	}
 
-	// Thousands can have entered the backlog before it was shortened. Looking at each would take seconds.
-	if isTooLate {
+	// Thousands can have entered the backlog before it was shortened. Looking at each would take seconds. Even
+	// closing them takes CPU from requests, so that waits until the port needs the connections behind them.
+	if isTooLate && !p.backlog.isHeld {
 		shed.connections.Add(float64(trimBacklog(p.TCPListener, shortBacklog)))
 	}
 
@@ -267,7 +270,9 @@ func (p *port) waitForCPU() {
 	crowd := minCrowd * queue.cores
 
 	// The node has enough work. One connection for each pass through the queue keeps it open to new clients.
-	if state := queue.state(); state.length >= crowd && state.delay > targetDelay {
+	state := queue.state()
+	p.backlog.isHeld = state.length >= crowd && state.delay > targetDelay
+	if p.backlog.isHeld {
 		// At this pace, shedConn would need seconds to notice the overload, and the backlog would fill meanwhile.
 		if state.isOverloaded {
 			p.shortenBacklog()
@@ -294,9 +299,9 @@ func (p *port) waitForCPU() {
 // shedIfAbandoned reports whether to drop what was read late from the connection, because its client has left. The rest
 // of an HTTP/1.1 request, or the last message of a WebSocket, is never dropped. With HTTP/2, any frame may be: the
 // connection then ends, which aborts its streams, so a body without END_STREAM fails.
-func (c *Conn) shedIfAbandoned() bool {
+func (c *Conn) shedIfAbandoned(isSilent bool) bool {
 	isInRequest := c.session != nil && c.phase.Load() == busy
-	isAbandoned := !isInRequest && peerClosed(c.socket)
+	isAbandoned := !isSilent && !isInRequest && peerClosed(c.socket)
 
 	c.listener.shed.countLate(isAbandoned)
 	if isAbandoned {
@@ -307,14 +312,37 @@ func (c *Conn) shedIfAbandoned() bool {
 
 // turn is the last turn that a connection has got for reading. Only the goroutine that reads uses it.
 type turn struct {
-	delay    time.Duration // see [workQueue.wait]
-	streams  int           // how many HTTP/2 requests it has brought
-	hasReset bool          // it has brought an RST_STREAM
+	delay     time.Duration // see [workQueue.wait]
+	hasStream bool          // it has started an HTTP/2 request while clients give up
+	hasReset  bool          // it has brought an RST_STREAM
+
+	// These are only set if the turn is late.
+	size    int  // how many bytes it has read
+	hasMore bool // its last read has filled the buffer, so more has probably arrived
+
+	isCatchingUp bool // a read must fail instead of waiting, see [http2Conn.Read]
+	isBehind     bool // HTTP/2 has not got all data of this turn yet
 
 	hasOnlyFirstByte bool // [listener.unpark] has read one byte, so the next read continues it
 }
 
-func (t turn) isLate() bool { return t.delay > targetDelay }
+func (t *turn) begin(delay time.Duration) { *t = turn{delay: delay} }
+
+func (t *turn) isLate() bool { return t.delay > targetDelay }
+
+// noteRead records that a late turn has read n bytes into a buffer of this size.
+func (t *turn) noteRead(n, bufferSize int) {
+	t.size += n
+	t.hasMore = n == bufferSize
+	t.hasOnlyFirstByte = false
+}
+
+// mayContinue reports whether the next read belongs to this turn, if its data has arrived. The buffer of crypto/tls can
+// be smaller than a request. With a turn for each buffer, a connection would fall ever further behind its client.
+func (t *turn) mayContinue() bool { return t.hasMore && t.size < bytesPerPass }
+
+// hasInput reports whether a read would return data without waiting.
+func hasInput(socket *net.TCPConn) bool { return peekAvailable(socket, make([]byte, 1)) > 0 }
 
 // shedRequest responds with 503 if the HTTP/1.1 request that was just read has waited for too long. The caller must
 // then close the connection. The handler does not run, because that would cost almost as much as serving it.
@@ -337,15 +365,74 @@ func (c *Conn) countReset() {
 	}
 }
 
-// shedStream reports whether to refuse an HTTP/2 request that was just read from the connection.
-func (c *Conn) shedStream() bool {
-	shed := c.listener.shed
+// Read implements [net.Conn]. crypto/tls returns one record at a time. In a late turn, Read returns all that have
+// arrived, so that shedStream can tell which request is the newest.
+func (c http2Conn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if !c.turn.isLate() {
+		return n, err
+	}
 
-	c.turn.streams++
-	if !c.turn.isLate() || c.turn.streams == 1 || !shed.givingUp.hasHappened() {
+	c.turn.isCatchingUp = true
+	for err == nil && n < len(b) {
+		var more int
+		more, err = c.Conn.Read(b[n:])
+		n += more
+	}
+	c.turn.isCatchingUp = false
+	c.turn.isBehind = n == len(b)
+
+	if n > 0 && isTimeout(err) {
+		return n, nil // if the deadline has really passed, the next read fails too
+	}
+	return n, err
+}
+
+// shedStream reports whether to refuse an HTTP/2 request that was just read from the connection. Of a late turn, it
+// admits one. That is the newest, because the clients of the others are closer to giving up.
+func (c *Conn) shedStream(stream *h2.Stream) bool {
+	shed := c.listener.shed
+	if !c.turn.isLate() || !shed.givingUp.hasHappened() {
+		return false
+	}
+
+	// If more data follows, the request can be as old as the turn. But that data may only be its body.
+	isTooOld := c.turn.isBehind && c.turn.delay > maxDelay
+	if stream.IsNewest() && !isTooOld && !c.turn.hasStream {
+		c.turn.hasStream = true
 		return false
 	}
 
 	shed.streams.Inc()
+	return true
+}
+
+// limitWaitingStreams bounds how many HTTP/2 requests of the connection wait at its turnstile. Otherwise, the reader
+// would wait behind all of them, and notice only seconds later that the client has given up.
+func (c *Conn) limitWaitingStreams() {
+	if c.turnstile != nil {
+		c.streamPermits = make(chan struct{}, cap(c.turnstile.permits))
+	}
+}
+
+// waitForStreamTurn is [Conn.waitForTurn] for an HTTP/2 request that shedStream has admitted. It returns false instead
+// if the request has waited for long behind others of the connection, while clients give up.
+func (c *Conn) waitForStreamTurn() (mayStart bool) {
+	if c.streamPermits == nil {
+		c.waitForTurn(admittedWork)
+		return true
+	}
+
+	since := acquirePermit(c.streamPermits)
+	defer func() { <-c.streamPermits }()
+
+	shed := c.listener.shed
+	isLate := !since.IsZero() && time.Since(since) > targetDelay
+	if isLate && shed.givingUp.hasHappened() {
+		shed.streams.Inc()
+		return false
+	}
+
+	c.waitForTurn(admittedWork)
 	return true
 }

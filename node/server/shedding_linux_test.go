@@ -267,7 +267,7 @@ func TestLongBacklogIsTrimmedOnceClientsGiveUp(t *testing.T) {
 	}
 
 	var clients []net.Conn
-	for range 2 + excess + shortBacklog {
+	for range 3 + excess + shortBacklog {
 		clients = append(clients, dial(t, p.Addr().String()))
 	}
 	testutil.Eventually(t, "all are in the backlog", func() bool { return backlogLength(p) == len(clients) })
@@ -279,10 +279,17 @@ func TestLongBacklogIsTrimmedOnceClientsGiveUp(t *testing.T) {
 	}
 
 	p.listener.shed.givingUp.last.Store(new(time.Now().Add(time.Hour))) // outlasts a slow test
+	p.backlog.isHeld = true
+	p.shedConn(testutil.Must(p.AcceptTCP()), 2*maxDelay)
+	if got, want := backlogLength(p), len(clients)-2; got != want {
+		t.Errorf("while the node has enough work, the backlog has %d clients, want all %d", got, want)
+	}
+
+	p.backlog.isHeld = false
 	p.shedConn(testutil.Must(p.AcceptTCP()), 2*maxDelay)
 
 	next := closeLater(t, testutil.Must(p.AcceptTCP()))
-	if got, want := next.RemoteAddr().String(), clients[2+excess].LocalAddr().String(); got != want {
+	if got, want := next.RemoteAddr().String(), clients[3+excess].LocalAddr().String(); got != want {
 		t.Errorf("the next client is %s, want %s, the oldest of the last %d", got, want, shortBacklog)
 	}
 }
@@ -450,7 +457,7 @@ func TestOnlyManyClientsOverloadTheBacklog(t *testing.T) {
 				p.backlog.saturation.total = overloadTime
 				p.shedConn(socket, maxDelay)
 
-				if got := readAvailable(socket, make([]byte, len(sent))); got != len(sent) {
+				if got, _ := readAvailable(socket, make([]byte, len(sent))); got != len(sent) {
 					t.Errorf("%d of %d bytes are left to read", got, len(sent))
 				}
 				_ = socket.Close()

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 )
 
 // maxUnsent limits the unsent bytes that the kernel buffers for one connection (TCP_NOTSENT_LOWAT). The default is up
@@ -119,16 +121,21 @@ func timeInBacklog(conn *net.TCPConn) (waited time.Duration) {
 	return waited
 }
 
-// readAvailable reads what has arrived, without waiting. If the connection is broken, the next read fails too.
-func readAvailable(conn *net.TCPConn, b []byte) (n int) {
-	control(conn, func(fd int) { n, _ = unix.Read(fd, b) })
-	return max(n, 0)
+// readAvailable reads what has arrived, without waiting. isSilent means that the connection is open, and that nothing
+// has arrived. If it is broken, the next read fails too.
+func readAvailable(conn *net.TCPConn, b []byte) (n int, isSilent bool) {
+	control(conn, func(fd int) {
+		var err error
+		n, err = rawsock.Read(uintptr(fd), b)
+		isSilent = errors.Is(err, syscall.EAGAIN)
+	})
+	return n, isSilent
 }
 
 // peekAvailable is like readAvailable, but leaves the data for the next read.
 func peekAvailable(conn *net.TCPConn, b []byte) (n int) {
-	control(conn, func(fd int) { n, _, _ = unix.Recvfrom(fd, b, unix.MSG_PEEK) })
-	return max(n, 0)
+	control(conn, func(fd int) { n, _ = rawsock.Peek(uintptr(fd), b) })
+	return n
 }
 
 // setBacklog changes how many connections the kernel accepts ahead of the port. It keeps those that it has, and drops

@@ -27,7 +27,7 @@ func setBacklog(*net.TCPListener, int) {}
 
 func trimBacklog(*net.TCPListener, int) int { return 0 }
 
-func readAvailable(*net.TCPConn, []byte) int { return 0 }
+func readAvailable(*net.TCPConn, []byte) (n int, isSilent bool) { return 0, false }
 
 func peekAvailable(*net.TCPConn, []byte) int { return 0 }
 

@@ -4,6 +4,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"runtime"
 	"sync/atomic"
 	"time"
@@ -28,23 +29,27 @@ type turnstile struct {
 // turnstile, for the node's [workQueue], and for the goroutines that are ready to run. It returns the delay from
 // [workQueue.wait].
 func (c *Conn) waitForTurn(p priority) (delay time.Duration) {
-	var since time.Time
 	t := c.turnstile
 	if t == nil {
-		return c.listener.queue.wait(p, since)
+		return c.listener.queue.wait(p, time.Time{})
 	}
 
-	select {
-	case t.permits <- struct{}{}:
-	default:
-		since = time.Now()
-		t.permits <- struct{}{}
-	}
-
+	since := acquirePermit(t.permits)
 	delay = c.listener.queue.wait(p, since)
 	runtime.Gosched()
 	<-t.permits
 	return delay
+}
+
+// acquirePermit takes a permit from a semaphore. It returns since when it has waited, or zero if a permit was free.
+func acquirePermit(permits chan<- struct{}) (since time.Time) {
+	select {
+	case permits <- struct{}{}:
+	default:
+		since = time.Now()
+		permits <- struct{}{}
+	}
+	return since
 }
 
 // joinTurnstile gives an open connection the turnstile of its client. A trusted proxy has none, because the bytes on
@@ -105,35 +110,48 @@ func (c *fairConn) Read(b []byte) (int, error) {
 		return 0, io.EOF
 	}
 
+	turn := &c.conn.turn
+	continuesTurn := turn.mayContinue() && hasInput(c.conn.socket)
+	if turn.isCatchingUp && !continuesTurn {
+		return 0, os.ErrDeadlineExceeded // the only kind of error after which crypto/tls can read on
+	}
+
 	n, err := c.Conn.Read(b)
 	if n == 0 {
 		return 0, err
+	}
+	if continuesTurn {
+		turn.noteRead(n, len(b))
+		return n, err
 	}
 
 	// A new connection has waited in the backlog, and a parked one with the first byte of its request.
 	priority := newWork
 	var earlierDelay time.Duration
 	switch {
-	case c.conn.turn.hasOnlyFirstByte:
+	case turn.hasOnlyFirstByte:
 		priority = admittedWork
-		earlierDelay = c.conn.turn.delay
+		earlierDelay = turn.delay
 	case c.conn.phase.Load() == fresh && c.earlyReads < maxEarlyReads:
 		priority = admittedWork
 		c.earlyReads++
 	}
 
-	c.conn.turn = turn{delay: earlierDelay + c.conn.waitForTurn(priority)}
-	if !c.conn.turn.isLate() {
+	turn.begin(earlierDelay + c.conn.waitForTurn(priority))
+	if !turn.isLate() {
 		return n, err
 	}
 
-	if c.conn.shedIfAbandoned() {
+	// What has arrived meanwhile would otherwise wait for a second turn.
+	more, isSilent := readAvailable(c.conn.socket, b[n:])
+	if c.conn.shedIfAbandoned(isSilent) {
 		c.isAbandoned = true
 		return 0, io.EOF
 	}
 
-	// What has arrived meanwhile would otherwise wait for a second turn.
-	return n + readAvailable(c.conn.socket, b[n:]), err
+	n += more
+	turn.noteRead(n, len(b))
+	return n, err
 }
 
 // Write implements [net.Conn].

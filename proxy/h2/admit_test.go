@@ -33,16 +33,15 @@ func TestAfterResponseRunsForARequestThatIsResetBeforeItsHandler(t *testing.T) {
 		server := newServer(func(*Stream, *fasthttp.RequestCtx) { t.Error("the handler has run") })
 		server.Admit = func(s *Stream) bool {
 			s.AfterResponse(func() { ended.Add(1) })
+			s.abort(streamError{s.id, canceled}) // as if the next read had brought an RST_STREAM
 			return true
 		}
 		conn := dialPipe(t, server)
 		discardInput(conn.Conn)
 
-		const cancel = "\x00\x00\x00\x08"
 		request := headerBlockOf(fieldsOf("GET", "/")...)
 		_, err := io.WriteString(conn.Conn, wire(
 			rawFrame{kind: frameHeaders, flags: flagEndHeaders | flagEndStream, stream: 1, payload: request},
-			rawFrame{kind: frameReset, stream: 1, payload: cancel},
 		))
 		conn.must(err)
 		synctest.Wait()

@@ -214,10 +214,13 @@ func (c *serverConn) openStream(id uint32) error {
 // small body is usually complete when its handler starts. It prefers a goroutine that has run a handler before, because
 // that goroutine's stack has already grown.
 func (c *serverConn) startHandlers() {
+	// Admit must not prefer a request that its client has reset in the meantime.
+	c.unstarted = slices.DeleteFunc(c.unstarted, (*Stream).discardIfAborted)
+
 	for _, s := range c.unstarted {
 		if c.server.Admit != nil && !c.server.Admit(s) {
-			s.reset(refusedStream)
-			s.finish()
+			s.Refuse()
+			s.discard()
 			continue
 		}
 

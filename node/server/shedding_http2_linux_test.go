@@ -1,0 +1,182 @@
+package server
+
+import (
+	"bytes"
+	"crypto/tls"
+	"io"
+	"net"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
+	"github.com/valyala/fasthttp"
+	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
+	"golang.org/x/sys/unix"
+
+	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// countingConn counts the bytes that a client has written.
+type countingConn struct {
+	net.Conn
+
+	written int
+}
+
+func (c *countingConn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	c.written += n
+	return n, err
+}
+
+// unreadBytes returns how much input the kernel holds for a socket.
+func unreadBytes(socket *net.TCPConn) (n int) {
+	control(socket, func(fd int) { n = testutil.Must(unix.IoctlGetInt(fd, unix.SIOCINQ)) })
+	return n
+}
+
+// writeRequest sends the request number n of a connection, for the path /n. Each frame has a write of its own, and so a
+// TLS record of its own.
+func writeRequest(framer *http2.Framer, n, headerSize, bodySize int) {
+	var block bytes.Buffer
+	encoder := hpack.NewEncoder(&block)
+	for _, field := range [][2]string{
+		{":method", "POST"}, {":scheme", "https"}, {":authority", "a"}, {":path", "/" + strconv.Itoa(n)},
+		{"x-padding", strings.Repeat("X", headerSize)},
+	} {
+		_ = encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1], Sensitive: true})
+	}
+
+	// If a write fails, the server does not get the request, which fails the test.
+	id := uint32(2*n - 1)
+	_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: block.Bytes(), EndHeaders: true})
+	_ = framer.WriteData(id, true, make([]byte, bodySize))
+}
+
+// awaitFrame reads frames until one is of this type.
+func awaitFrame(framer *http2.Framer, kind http2.FrameType) {
+	for testutil.Must(framer.ReadFrame()).Header().Type != kind {
+		continue
+	}
+}
+
+// If the node served the oldest request of each turn, it could work only for clients that have left.
+func TestLateTurnServesItsNewestHTTP2Request(t *testing.T) {
+	t.Parallel()
+	serverTLS, clientTLS := selfSigned()
+	clientTLS.ServerName = "example.com"
+
+	tests := []struct {
+		name                 string
+		requests             int
+		headerSize, bodySize int
+		delay                time.Duration
+
+		wantPath string
+	}{
+		{name: "small requests", requests: 20, delay: maxDelay, wantPath: "/20"},
+		{name: "more than a buffer holds", requests: 20, headerSize: 1000, delay: 2 * maxDelay, wantPath: "/20"},
+		{name: "one request with a large body", requests: 1, bodySize: 10_000, delay: maxDelay, wantPath: "/1"},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			paths := make(chan string, test.requests)
+			server := newServer(t, func(o *Options) {
+				o.TLS = serverTLS
+				o.Handler = func(ctx *fasthttp.RequestCtx, _ Request, _ error) { paths <- string(ctx.RequestURI()) }
+			})
+			shed := server.listener.shed
+			shed.givingUp.last.Store(new(time.Now().Add(time.Hour))) // outlasts a slow test
+
+			socket, conn := connectTo(t, server.port())
+			go server.serveConn(conn)
+			counted := &countingConn{Conn: socket}
+			client := tls.Client(counted, clientTLS)
+			framer := http2.NewFramer(client, client)
+			testutil.Must(io.WriteString(client, http2Opening))
+			awaitFrame(framer, http2.FrameSettings)
+
+			// The server reads a frame and waits for its turn, while the requests arrive.
+			resume := delayNextRead(t, server)
+			_ = framer.WriteSettingsAck()
+			awaitQueuedRead(t, server)
+			counted.written = 0
+			for n := range test.requests {
+				writeRequest(framer, n+1, test.headerSize, test.bodySize)
+			}
+			testutil.Eventually(t, "all has arrived", func() bool { return unreadBytes(conn.socket) == counted.written })
+			resume(test.delay)
+
+			awaitFrame(framer, http2.FrameHeaders)
+			if got := <-paths; got != test.wantPath {
+				t.Errorf("the request for %s is served, want %s", got, test.wantPath)
+			}
+			if got, want := int(metric.Value(shed.streams)), test.requests-1; got != want {
+				t.Errorf("%d requests are refused, want %d", got, want)
+			}
+		})
+	}
+}
+
+// The reader shares the turnstile with the requests of its connection. Behind all of them, it would see too late that
+// the client has given up.
+func TestWaitingHTTP2RequestsLetTheReaderPass(t *testing.T) {
+	t.Parallel()
+	const requests = 10
+	tests := []struct {
+		name          string
+		clientsGiveUp bool
+
+		wantStarted int
+	}{
+		{name: "patient clients are all served", wantStarted: requests},
+		{name: "the others are refused once clients give up", clientsGiveUp: true, wantStarted: 1},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				shed := newShedStats(zerolog.Nop(), prometheus.NewRegistry())
+				conn := &Conn{listener: &listener{shed: shed}, turnstile: &turnstile{permits: make(chan struct{}, 1)}}
+				conn.limitWaitingStreams()
+
+				// The turnstile is taken. The requests arrive, and then the reader.
+				conn.turnstile.permits <- struct{}{}
+				started := make(chan string, requests+1)
+				for range requests {
+					go func() {
+						if conn.waitForStreamTurn() {
+							started <- "request"
+						}
+					}()
+				}
+				synctest.Sleep(maxDelay)
+				go func() {
+					conn.turnstile.permits <- struct{}{}
+					started <- "reader"
+				}()
+				synctest.Wait()
+
+				if test.clientsGiveUp {
+					shed.givingUp.note()
+				}
+				<-conn.turnstile.permits
+				synctest.Wait()
+				if got := len(started); got != 2 {
+					t.Fatalf("%d have passed the turnstile, want one request and the reader", got)
+				}
+
+				<-conn.turnstile.permits
+				synctest.Wait()
+				if got := len(started) - 1; got != test.wantStarted {
+					t.Errorf("%d requests have started, want %d", got, test.wantStarted)
+				}
+			})
+		})
+	}
+}
