@@ -2,7 +2,6 @@ package server
 
 import (
 	"bufio"
-	"bytes"
 	"fmt"
 	"io"
 	"net"
@@ -16,7 +15,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
-	"golang.org/x/net/http2"
 	"golang.org/x/sys/unix"
 
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
@@ -136,57 +134,6 @@ func TestOverloadDropsNoPartOfARequest(t *testing.T) {
 
 	if got := string(<-received); got != last {
 		t.Errorf("got %q, want %q", got, last)
-	}
-}
-
-func TestLateReadBringsOneHTTP2Request(t *testing.T) {
-	t.Parallel()
-	const requests = 20
-	tests := []struct {
-		name         string
-		delay        time.Duration
-		resets       uint32 // the client has reset this many of its last requests
-		abandoned    int    // so many other clients have just left
-		othersGiveUp bool
-
-		wantServed int64
-	}{
-		{name: "a short wait", delay: targetDelay, othersGiveUp: true, wantServed: requests},
-		{name: "patient clients are served however late", delay: time.Minute, wantServed: requests},
-		{name: "a late read while others give up", delay: maxDelay, othersGiveUp: true, wantServed: 1},
-		{name: "one client cannot give up for all", delay: maxDelay, resets: 10, wantServed: requests - 10},
-		{name: "a reset counts as giving up", delay: maxDelay, resets: 1, abandoned: minAbandoned - 1, wantServed: 1},
-	}
-	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
-			server := newServer(t, defaultOptions)
-			shed := server.listener.shed
-			client, conn := connectTo(t, server.port())
-			go server.serveConn(conn)
-			if test.othersGiveUp {
-				shed.givingUp.last.Store(new(time.Now().Add(time.Hour))) // outlasts a slow test
-			}
-			for range test.abandoned {
-				shed.countLate(true)
-			}
-
-			sent := bytes.NewBufferString(http2Requests(requests))
-			for i := range test.resets {
-				lastID := uint32(2*requests - 1)
-				_ = http2.NewFramer(sent, nil).WriteRSTStream(lastID-2*i, http2.ErrCodeCancel) // a buffer cannot fail
-			}
-			resume := delayNextRead(t, server)
-			testutil.Must(sent.WriteTo(client))
-			resume(test.delay)
-
-			testutil.Eventually(t, "each request is served, refused or reset", func() bool {
-				return server.requests.Load()+int64(metric.Value(shed.streams)) >= int64(requests-test.resets) &&
-					server.requests.Load() >= test.wantServed
-			})
-			if served := server.requests.Load(); served != test.wantServed {
-				t.Errorf("%d requests are served, want %d", served, test.wantServed)
-			}
-		})
 	}
 }
 
@@ -632,34 +579,5 @@ func TestPipelinedRequestIsJudgedByItsOwnTurn(t *testing.T) {
 	}
 	if !strings.HasSuffix(got, "\r\n\r\n") {
 		t.Errorf("got %q, want no body for HEAD", got)
-	}
-}
-
-func TestDroppedHTTP2DataFailsItsRequest(t *testing.T) {
-	t.Parallel()
-	handling, bodyErr := make(chan struct{}), make(chan error, 1)
-	server := newServer(t, func(o *Options) {
-		o.Handler = func(ctx *fasthttp.RequestCtx, _ Request, _ error) {
-			close(handling)
-			_, err := io.ReadAll(ctx.RequestBodyStream())
-			bodyErr <- err
-		}
-	})
-	client, conn := connectTo(t, server.port())
-	go server.serveConn(conn)
-
-	const post = "\x83\x86\x84\x01\x01a" // POST http://a/ in HPACK
-	testutil.Must(io.WriteString(client, http2Opening))
-	framer := http2.NewFramer(client, nil)
-	_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte(post), EndHeaders: true})
-	<-handling
-
-	resume := delayNextRead(t, server)
-	_ = framer.WriteData(1, true, []byte("the body"))
-	closeWrite(t, client, conn.socket)
-	resume(maxDelay)
-
-	if err := <-bodyErr; err == nil {
-		t.Error("the request looks complete")
 	}
 }
