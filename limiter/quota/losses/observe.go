@@ -45,10 +45,11 @@ type observation struct {
 // commands, so they are only read if needsMarkers is set, or if Redis is behind.
 func (t *Tracker) observe(ctx context.Context, knownGeneration int64, needsMarkers bool) (o observation, err error) {
 	client := t.redis
+	sent := time.Now()
 	if o.at, err = client.Time(ctx).Result(); err != nil {
 		return observation{}, err
 	}
-	t.onTime(o.at)
+	t.onTime(o.at, time.Since(sent))
 
 	if o.evictions, err = client.Evictions(ctx); err != nil {
 		return observation{}, err

@@ -43,7 +43,7 @@ type Tracker struct {
 	redis       *redisclient.Client
 	node        string
 	onNewServer func()
-	onTime      func(time.Time)
+	onTime      ClockFunc
 
 	mu            sync.Mutex // guards the fields below
 	record        record
@@ -53,11 +53,14 @@ type Tracker struct {
 	broadcast     func([]byte)
 }
 
+// ClockFunc receives what the Redis clock has shown in a call that has just ended, and how long that call took.
+type ClockFunc func(shown time.Time, took time.Duration)
+
 // New returns an empty tracker. node must be unique for each process.
 //
 // [Tracker.Sync] calls onNewServer after a restart or a failover of Redis. That can lose the writes since the last sync
 // without a trace, so the node should send again what it knows. It calls onTime whenever it has read the Redis clock.
-func New(client *redisclient.Client, node string, onNewServer func(), onTime func(time.Time)) *Tracker {
+func New(client *redisclient.Client, node string, onNewServer func(), onTime ClockFunc) *Tracker {
 	return &Tracker{
 		redis:       client,
 		node:        node,

@@ -12,7 +12,7 @@ import (
 
 // newTracker returns a tracker that ignores what it learns about the servers and the clock of Redis.
 func newTracker(client *redisclient.Client, node string) *Tracker {
-	return New(client, node, func() {}, func(time.Time) {})
+	return New(client, node, func() {}, func(time.Time, time.Duration) {})
 }
 
 // mustSync exchanges the record with Redis, and looks for new losses.
