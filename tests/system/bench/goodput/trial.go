@@ -91,7 +91,7 @@ func (t trial) run(tb testing.TB, env *benchenv.Env) outcome {
 	proxy := t.start(tb, env, plan)
 	defer proxy.close()
 
-	// A shared machine changes its speed within seconds. So a twin on the same core shows the capacity during the burst.
+	// A shared machine changes its speed within seconds. So a twin shows the capacity during the burst.
 	twin := t.start(tb, env, plan)
 	defer twin.close()
 
@@ -110,13 +110,10 @@ func (t trial) run(tb testing.TB, env *benchenv.Env) outcome {
 	}
 
 	var running sync.WaitGroup
-	capacity := make(chan float64, 1)
-	running.Go(func() { capacity <- twin.measureCapacity(time.Duration(plan.burstSeconds) * time.Second) })
+	running.Go(func() { o.capacity = twin.measureCapacity(time.Duration(plan.burstSeconds) * time.Second) })
 	sendAtRate(&running, proxy.clients, t.times*rate, o.burst)
-
 	sendAtRate(&running, proxy.clients, calmLoad*rate, o.calm)
 	running.Wait()
-	o.capacity = <-capacity
 	release()
 
 	if proxy.Node != nil {
@@ -159,8 +156,8 @@ func (t trial) connect(tb testing.TB, clients []client) {
 }
 
 // measureCapacity returns how many requests per second the proxy serves with its share of a core, in a closed loop. The
-// clients take turns, with enough requests at a time to keep it busy, but too few to overload it. The first tenth of the
-// time is for warming up.
+// clients take turns, with enough requests at a time to keep it busy, but too few to overload it. The first tenth of
+// the time is for warming up.
 //
 // It divides by the CPU time, so that clients that fall behind do not lower the result.
 func (t target) measureCapacity(duration time.Duration) float64 {
@@ -189,6 +186,9 @@ func (t target) measureCapacity(duration time.Duration) float64 {
 
 	time.Sleep(duration * 9 / 10)
 	cpuSeconds := (t.CPU() - start).Seconds()
+	if cpuSeconds == 0 {
+		return 0
+	}
 	return *share * float64(served.Load()) / cpuSeconds
 }
 
