@@ -137,13 +137,14 @@ func (p *port) shortenBacklog() {
 func (p *port) waitForCPU() {
 	// The backlog no longer grows, and emptying it slowly would use up the drain timeout.
 	if p.listener.stopping.Load() {
+		p.backlog.isHeld = false
 		return
 	}
 
 	queue := p.listener.queue
 	crowd := minCrowd * queue.cores
 
-	// The node has enough work. One connection for each pass through the queue keeps it open to new clients.
+	// The node has enough work. One connection for each pass through the queue still lets patient clients in.
 	state := queue.state()
 	p.backlog.isHeld = state.length >= crowd && state.delay > targetDelay
 	if p.backlog.isHeld {

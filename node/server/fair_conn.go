@@ -11,24 +11,29 @@ import (
 // bytesPerPass is how much a connection writes between two passes of the turnstile.
 const bytesPerPass = 256 << 10
 
+// maxCatchUp is how many bytes an HTTP/2 connection may read in one turn, see [http2Conn.Read].
+const maxCatchUp = 64 << 10
+
 // maxEarlyReads is how many reads of a new connection have priority over open connections. That is enough for a TLS
 // handshake and a request. Without a limit, clients that send a header byte by byte would starve all others.
 const maxEarlyReads = 8
 
 // turn is the last turn that a connection has got for reading. Only the goroutine that reads uses it.
 type turn struct {
-	delay     time.Duration // see [workQueue.wait]
-	hasStream bool          // it has started an HTTP/2 request while clients give up
-	hasReset  bool          // it has brought an RST_STREAM
-
-	// These are only set if the turn is late.
-	size    int  // how many bytes it has read
-	hasMore bool // its last read has filled the buffer, so more has probably arrived
-
-	isCatchingUp bool // a read must fail instead of waiting, see [http2Conn.Read]
-	isBehind     bool // HTTP/2 has not got all data of this turn yet
+	delay time.Duration // see [workQueue.wait]
 
 	hasOnlyFirstByte bool // [listener.unpark] has read one byte, so the next read continues it
+
+	// These are only set if the turn is late.
+	size          int  // how many bytes it has read from the socket
+	hasFullBuffer bool // its last read from the socket has filled the buffer, so more has probably arrived
+
+	// These are only set for HTTP/2, see [http2Conn.Read].
+	isCatchingUp bool // the turn may have several reads from the socket
+	mustNotBlock bool // a read fails if it does not belong to this turn
+	isBehind     bool // the frames that were passed on are not all of this turn
+	hasStream    bool // a request was admitted while clients give up
+	hasReset     bool // an RST_STREAM has arrived
 }
 
 func (t *turn) begin(delay time.Duration) { *t = turn{delay: delay} }
@@ -38,13 +43,11 @@ func (t *turn) isLate() bool { return t.delay > targetDelay }
 // noteRead records that a late turn has read n bytes into a buffer of this size.
 func (t *turn) noteRead(n, bufferSize int) {
 	t.size += n
-	t.hasMore = n == bufferSize
-	t.hasOnlyFirstByte = false
+	t.hasFullBuffer = n == bufferSize
 }
 
-// mayContinue reports whether the next read belongs to this turn, if its data has arrived. The buffer of crypto/tls can
-// be smaller than a request. With a turn for each buffer, a connection would fall ever further behind its client.
-func (t *turn) mayContinue() bool { return t.hasMore && t.size < bytesPerPass }
+// mayContinue reports whether the next read belongs to this turn, if its data has arrived.
+func (t *turn) mayContinue() bool { return t.isCatchingUp && t.hasFullBuffer && t.size < maxCatchUp }
 
 // hasInput reports whether a read would return data without waiting.
 func hasInput(socket *net.TCPConn) bool { return peekAvailable(socket, make([]byte, 1)) > 0 }
@@ -68,7 +71,7 @@ func (c *fairConn) Read(b []byte) (int, error) {
 
 	turn := &c.conn.turn
 	continuesTurn := turn.mayContinue() && hasInput(c.conn.socket)
-	if turn.isCatchingUp && !continuesTurn {
+	if turn.mustNotBlock && !continuesTurn {
 		return 0, os.ErrDeadlineExceeded // the only kind of error after which crypto/tls can read on
 	}
 

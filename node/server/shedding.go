@@ -21,7 +21,7 @@ import (
 //  3. Connections that are open already can hold more requests than the node can serve in time. Once clients give up,
 //     it refuses what has waited for maxDelay, and closes the connection.
 //  4. HTTP/2 needs no new connections for more requests. Once clients give up, the node serves one stream of each late
-//     turn, as it would for HTTP/1.1, and refuses the others.
+//     turn, as it would for HTTP/1.1, and refuses the others. It also refuses what waits behind earlier streams.
 //
 // As in CoDel (RFC 8289), a queue that empties has only absorbed a burst, however long it was. Overload is a standing
 // queue: one that has not been empty for overloadTime.
@@ -136,6 +136,8 @@ func (s *Server) IsOverloaded() bool { return s.listener.shed.overload.hasHappen
 // shedIfAbandoned reports whether to drop what was read late from the connection, because its client has left. The rest
 // of an HTTP/1.1 request, or the last message of a WebSocket, is never dropped. With HTTP/2, any frame may be: the
 // connection then ends, which aborts its streams, so a body without END_STREAM fails.
+//
+// isSilent is from [readAvailable], and saves a system call.
 func (c *Conn) shedIfAbandoned(isSilent bool) bool {
 	isInRequest := c.session != nil && c.phase.Load() == busy
 	isAbandoned := !isSilent && !isInRequest && peerClosed(c.socket)

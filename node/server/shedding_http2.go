@@ -8,8 +8,7 @@ import (
 
 // How an overloaded node treats HTTP/2 requests: step 4 in shedding.go.
 
-// countReset records that an HTTP/2 client has given up on a request. It counts once for each late read, so that one
-// client cannot decide for all.
+// countReset records that an HTTP/2 client has given up on a request. All resets of a late turn count as one.
 func (c *Conn) countReset() {
 	if c.turn.isLate() && !c.turn.hasReset {
 		c.turn.hasReset = true
@@ -17,21 +16,24 @@ func (c *Conn) countReset() {
 	}
 }
 
-// Read implements [net.Conn]. crypto/tls returns one record at a time. In a late turn, Read returns all that have
-// arrived, so that shedStream can tell which request is the newest.
+// Read implements [net.Conn]. While clients give up, a late turn gets all that has arrived, up to maxCatchUp.
+//
+// crypto/tls returns one record at a time, from a buffer that can be smaller than a request. With a turn for each
+// buffer, a connection would fall ever further behind its client, and the node would serve only abandoned requests.
 func (c http2Conn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if !c.turn.isLate() {
+	if !c.turn.isLate() || !c.listener.shed.givingUp.hasHappened() {
 		return n, err
 	}
 
 	c.turn.isCatchingUp = true
+	c.turn.mustNotBlock = true
 	for err == nil && n < len(b) {
 		var more int
 		more, err = c.Conn.Read(b[n:])
 		n += more
 	}
-	c.turn.isCatchingUp = false
+	c.turn.mustNotBlock = false
 	c.turn.isBehind = n == len(b)
 
 	if n > 0 && isTimeout(err) {
@@ -41,14 +43,15 @@ func (c http2Conn) Read(b []byte) (int, error) {
 }
 
 // shedStream reports whether to refuse an HTTP/2 request that was just read from the connection. Of a late turn, it
-// admits one. That is the newest, because the clients of the others are closer to giving up.
+// admits one: the newest of a read, because the clients of the others are closer to giving up.
 func (c *Conn) shedStream(stream *h2.Stream) bool {
 	shed := c.listener.shed
 	if !c.turn.isLate() || !shed.givingUp.hasHappened() {
 		return false
 	}
 
-	// If more data follows, the request can be as old as the turn. But that data may only be its body.
+	// A request from the start of a long turn has waited as long as the turn, so maxDelay applies, as for HTTP/1.1.
+	// Before that, it is admitted, because the data that follows may be its body instead of newer requests.
 	isTooOld := c.turn.isBehind && c.turn.delay > maxDelay
 	if stream.IsNewest() && !isTooOld && !c.turn.hasStream {
 		c.turn.hasStream = true

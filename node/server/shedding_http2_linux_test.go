@@ -5,6 +5,8 @@ import (
 	"crypto/tls"
 	"io"
 	"net"
+	"runtime/pprof"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -59,10 +61,12 @@ func writeRequest(framer *http2.Framer, n, headerSize, bodySize int) {
 	_ = framer.WriteData(id, true, make([]byte, bodySize))
 }
 
-// awaitFrame reads frames until one is of this type.
-func awaitFrame(framer *http2.Framer, kind http2.FrameType) {
-	for testutil.Must(framer.ReadFrame()).Header().Type != kind {
-		continue
+// awaitFrame returns the next frame of this type.
+func awaitFrame(framer *http2.Framer, kind http2.FrameType) http2.Frame {
+	for {
+		if frame := testutil.Must(framer.ReadFrame()); frame.Header().Type == kind {
+			return frame
+		}
 	}
 }
 
@@ -133,6 +137,7 @@ func TestLateTurnServesItsNewestHTTP2Request(t *testing.T) {
 	}{
 		{name: "small requests", requests: 20, delay: maxDelay, wantPath: "/20"},
 		{name: "more than a buffer holds", requests: 20, headerSize: 1000, delay: 2 * maxDelay, wantPath: "/20"},
+		{name: "the first 4 KiB are fresh enough", requests: 20, headerSize: 1000, delay: maxDelay, wantPath: "/3"},
 		{name: "one request with a large body", requests: 1, bodySize: 10_000, delay: maxDelay, wantPath: "/1"},
 	}
 	for _, test := range tests {
@@ -161,18 +166,82 @@ func TestLateTurnServesItsNewestHTTP2Request(t *testing.T) {
 			for n := range test.requests {
 				writeRequest(framer, n+1, test.headerSize, test.bodySize)
 			}
-			testutil.Eventually(t, "all has arrived", func() bool { return unreadBytes(conn.socket) == counted.written })
+			testutil.Eventually(t, "all has arrived", func() bool {
+				return unreadBytes(conn.socket) == counted.written
+			})
 			resume(test.delay)
 
 			awaitFrame(framer, http2.FrameHeaders)
 			if got := <-paths; got != test.wantPath {
 				t.Errorf("the request for %s is served, want %s", got, test.wantPath)
 			}
-			if got, want := int(metric.Value(shed.streams)), test.requests-1; got != want {
-				t.Errorf("%d requests are refused, want %d", got, want)
-			}
+			testutil.Eventually(t, "all others are refused", func() bool {
+				return int(metric.Value(shed.streams)) == test.requests-1
+			})
 		})
 	}
+}
+
+// Otherwise, a heavy sender would gain the most from an overload.
+func TestOnlyHTTP2CatchesUpAndOnlySoFar(t *testing.T) {
+	t.Parallel()
+	const buffer = 4096
+	for isHTTP2, want := range map[bool]int{false: buffer, true: maxCatchUp} {
+		late := turn{delay: maxDelay, isCatchingUp: isHTTP2}
+
+		late.noteRead(buffer, buffer)
+		for late.mayContinue() && late.size <= maxCatchUp {
+			late.noteRead(buffer, buffer)
+		}
+
+		if late.size != want {
+			t.Errorf("HTTP/2 is %t, and a turn has read %d bytes, want %d", isHTTP2, late.size, want)
+		}
+	}
+}
+
+// This test looks at the stacks of all goroutines, so it is not parallel.
+func TestHTTP2RequestThatWaitsBehindOthersIsRefused(t *testing.T) {
+	carriers := make(chan *Conn, 2)
+	server := startServer(t, func(o *Options) {
+		o.Handler = func(ctx *fasthttp.RequestCtx, _ Request, _ error) { carriers <- ConnOf(ctx).carrier() }
+	})
+	server.listener.shed.givingUp.last.Store(new(time.Now().Add(time.Hour))) // outlasts a slow test
+
+	client := dial(t, server.Addr())
+	framer := http2.NewFramer(client, client)
+	testutil.Must(io.WriteString(client, http2Opening))
+	writeRequest(framer, 1, 0, 0)
+	awaitFrame(framer, http2.FrameHeaders)
+
+	// Earlier requests hold all permits while the next one arrives.
+	permits := (<-carriers).streamPermits
+	for range cap(permits) {
+		permits <- struct{}{}
+	}
+	writeRequest(framer, 2, 0, 0)
+	testutil.Eventually(t, "the request waits", func() bool { return isWaitingIn("waitForStreamTurn") })
+	time.Sleep(targetDelay + time.Millisecond)
+	<-permits
+
+	// The first request can have been reset too, because its response did not wait for the end of its body.
+	reset := awaitFrame(framer, http2.FrameRSTStream).(*http2.RSTStreamFrame)
+	for reset.StreamID == 1 {
+		reset = awaitFrame(framer, http2.FrameRSTStream).(*http2.RSTStreamFrame)
+	}
+	if reset.ErrCode != http2.ErrCodeRefusedStream || len(carriers) > 0 {
+		t.Errorf("got %v, and the handler has run %d times; want only REFUSED_STREAM", reset.ErrCode, len(carriers))
+	}
+}
+
+// isWaitingIn reports whether a goroutine is blocked on a semaphore below a function.
+func isWaitingIn(function string) bool {
+	var stacks strings.Builder
+	_ = pprof.Lookup("goroutine").WriteTo(&stacks, 2) // a builder cannot fail
+
+	return slices.ContainsFunc(strings.Split(stacks.String(), "\n\n"), func(stack string) bool {
+		return strings.Contains(stack, "[chan send") && strings.Contains(stack, function)
+	})
 }
 
 // The reader shares the turnstile with the requests of its connection. Behind all of them, it would see too late that
@@ -198,18 +267,18 @@ func TestWaitingHTTP2RequestsLetTheReaderPass(t *testing.T) {
 
 				// The turnstile is taken. The requests arrive, and then the reader.
 				conn.turnstile.permits <- struct{}{}
-				started := make(chan string, requests+1)
+				started := make(chan struct{}, requests+1)
 				for range requests {
 					go func() {
 						if conn.waitForStreamTurn() {
-							started <- "request"
+							started <- struct{}{}
 						}
 					}()
 				}
 				synctest.Sleep(maxDelay)
 				go func() {
 					conn.turnstile.permits <- struct{}{}
-					started <- "reader"
+					started <- struct{}{}
 				}()
 				synctest.Wait()
 

@@ -301,6 +301,7 @@ func TestPortWaitsForACrowd(t *testing.T) {
 
 				p := &port{listener: &listener{queue: q.workQueue}}
 				p.backlog.saturation.total = test.backlog
+				p.backlog.isHeld = true
 				p.listener.stopping.Store(test.isStopping)
 				accepted := make(chan struct{}, 100)
 				go func() {
@@ -313,6 +314,9 @@ func TestPortWaitsForACrowd(t *testing.T) {
 
 				if len(accepted) != test.wantAccepted {
 					t.Errorf("the port has accepted %d connections, want %d", len(accepted), test.wantAccepted)
+				}
+				if want := test.wantAccepted == 0; p.backlog.isHeld != want {
+					t.Errorf("the port is held: %t, want %t", p.backlog.isHeld, want)
 				}
 			})
 		})

@@ -25,6 +25,26 @@ func TestRequestThatIsNotAdmittedIsRefused(t *testing.T) {
 	})
 }
 
+func TestHandlerCanRefuseARequest(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var ended atomic.Int64
+		server := newServer(func(s *Stream, _ *fasthttp.RequestCtx) { s.Refuse() })
+		server.Admit = func(s *Stream) bool {
+			s.AfterResponse(func() { ended.Add(1) })
+			return true
+		}
+		conn := dialPipe(t, server)
+
+		conn.get(1, "/")
+
+		conn.expect(1, "REFUSED_STREAM", "GOAWAY NO_ERROR") // nothing follows until the idle timeout
+		if got := ended.Load(); got != 1 {
+			t.Errorf("AfterResponse has run %d times, want once", got)
+		}
+	})
+}
+
 // Admit counts a request toward its client's limit, and AfterResponse undoes that.
 func TestAfterResponseRunsForARequestThatIsResetBeforeItsHandler(t *testing.T) {
 	t.Parallel()
