@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -183,19 +184,30 @@ func TestLateTurnServesItsNewestHTTP2Request(t *testing.T) {
 }
 
 // Otherwise, a heavy sender would gain the most from an overload.
-func TestOnlyHTTP2CatchesUpAndOnlySoFar(t *testing.T) {
+func TestHTTP2CatchesUpOnlyWhileClientsGiveUp(t *testing.T) {
 	t.Parallel()
-	const buffer = 4096
-	for isHTTP2, want := range map[bool]int{false: buffer, true: maxCatchUp} {
-		late := turn{delay: maxDelay, isCatchingUp: isHTTP2}
+	for _, clientsGiveUp := range []bool{false, true} {
+		server := newServer(t, defaultOptions)
+		if clientsGiveUp {
+			server.listener.shed.givingUp.last.Store(new(time.Now().Add(time.Hour))) // outlasts a slow test
+		}
+		client, conn := connectTo(t, server.port())
+		defer conn.Close()
 
-		late.noteRead(buffer, buffer)
-		for late.mayContinue() && late.size <= maxCatchUp {
-			late.noteRead(buffer, buffer)
+		resume := delayNextRead(t, server)
+		testutil.Must(io.WriteString(client, "more than the buffer"))
+		var reading sync.WaitGroup
+		reading.Go(func() { testutil.Must(http2Conn{conn}.Read(make([]byte, 4))) })
+		resume(maxDelay)
+		reading.Wait()
+
+		if got := conn.turn.mayContinue(); got != clientsGiveUp {
+			t.Errorf("the turn may continue: %t, want %t", got, clientsGiveUp)
 		}
 
-		if late.size != want {
-			t.Errorf("HTTP/2 is %t, and a turn has read %d bytes, want %d", isHTTP2, late.size, want)
+		conn.turn.noteRead(maxCatchUp, maxCatchUp)
+		if conn.turn.mayContinue() {
+			t.Errorf("the turn may continue after %d bytes", conn.turn.size)
 		}
 	}
 }

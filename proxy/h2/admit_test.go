@@ -45,6 +45,24 @@ func TestHandlerCanRefuseARequest(t *testing.T) {
 	})
 }
 
+func TestNoResponseFollowsARefusalThatCrossesAReset(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		conn := dialPipe(t, newServer(func(s *Stream, _ *fasthttp.RequestCtx) {
+			// The reader removes a stream that the client resets, and aborts it only afterwards.
+			s.conn.mu.Lock()
+			delete(s.conn.streams, s.id)
+			s.conn.mu.Unlock()
+
+			s.Refuse()
+		}))
+
+		conn.get(1, "/")
+
+		conn.expect(1, "REFUSED_STREAM", "GOAWAY NO_ERROR")
+	})
+}
+
 // Admit counts a request toward its client's limit, and AfterResponse undoes that.
 func TestAfterResponseRunsForARequestThatIsResetBeforeItsHandler(t *testing.T) {
 	t.Parallel()
