@@ -115,6 +115,9 @@ func (t trial) run(tb testing.TB, env *benchenv.Env) outcome {
 	sendAtRate(&running, proxy.clients, calmLoad*rate, o.calm)
 	running.Wait()
 	release()
+	if o.capacity == 0 {
+		tb.Fatalf("the twin of %s has served nothing in the scenario %s", t.proxy, t.scenario.name)
+	}
 
 	if proxy.Node != nil {
 		metrics := proxy.Node.Metrics()
