@@ -50,7 +50,10 @@ func writeRequest(framer *http2.Framer, n, headerSize, bodySize int) {
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)
 	for _, field := range [][2]string{
-		{":method", "POST"}, {":scheme", "https"}, {":authority", "a"}, {":path", "/" + strconv.Itoa(n)},
+		{":method", "POST"},
+		{":scheme", "https"},
+		{":authority", "a"},
+		{":path", "/" + strconv.Itoa(n)},
 		{"x-padding", strings.Repeat("X", headerSize)},
 	} {
 		_ = encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1], Sensitive: true})
