@@ -200,7 +200,13 @@ func (c *http1Client) stall(r request, at stage) error {
 	case inBody:
 		push(c.conn, header, r.body[:len(r.body)-1])
 	default:
-		push(c.conn, slices.Repeat([][]byte{header, r.body}, repetitionsToFillTCP(r))...)
+		// A request that hangs has no response to fill the buffers with. If the node refused it, it would parse each
+		// repetition too, and a busy machine would take too long for that.
+		repetitions := repetitionsToFillTCP(r)
+		if r.reply.Hangs {
+			repetitions = 1
+		}
+		push(c.conn, slices.Repeat([][]byte{header, r.body}, repetitions)...)
 	}
 	return nil
 }
