@@ -35,8 +35,7 @@ type backlog struct {
 	saturation  saturation // for how long the connections of many clients have all waited for over targetDelay
 	lateClients recentClients
 	isShort     bool
-	isHeld      bool // the node has enough work without new connections, see [port.waitForCPU]
-	batch       int  // connections that were accepted since the port last let them read
+	batch       int // connections that were accepted since the port last let them read
 }
 
 // recentClients holds the clients of the last connections, see [listener.peekClient].
@@ -116,9 +115,8 @@ func (p *port) shedConn(socket *net.TCPConn, waited time.Duration) (isClosed boo
 		shed.connections.Inc()
 	}
 
-	// Thousands can have entered the backlog before it was shortened. Looking at each would take seconds. Even
-	// closing them takes CPU from requests, so that waits until the port needs the connections behind them.
-	if isTooLate && !p.backlog.isHeld {
+	// Thousands can have entered the backlog before it was shortened. Looking at each would take seconds.
+	if isTooLate {
 		shed.connections.Add(float64(trimBacklog(p.TCPListener, shortBacklog)))
 	}
 
@@ -137,7 +135,6 @@ func (p *port) shortenBacklog() {
 func (p *port) waitForCPU() {
 	// The backlog no longer grows, and emptying it slowly would use up the drain timeout.
 	if p.listener.stopping.Load() {
-		p.backlog.isHeld = false
 		return
 	}
 
@@ -145,9 +142,7 @@ func (p *port) waitForCPU() {
 	crowd := minCrowd * queue.cores
 
 	// The node has enough work. One connection for each pass through the queue still lets patient clients in.
-	state := queue.state()
-	p.backlog.isHeld = state.length >= crowd && state.delay > targetDelay
-	if p.backlog.isHeld {
+	if state := queue.state(); state.length >= crowd && state.delay > targetDelay {
 		// At this pace, shedConn would need seconds to notice the overload, and the backlog would fill meanwhile.
 		if state.isOverloaded {
 			p.shortenBacklog()

@@ -162,7 +162,7 @@ func TestLateTurnServesItsNewestHTTP2Request(t *testing.T) {
 			testutil.Must(io.WriteString(client, http2Opening))
 			awaitFrame(framer, http2.FrameSettings)
 
-			// The server reads a frame and waits for its turn, while the requests arrive.
+			// The server reads a frame and waits in the queue, while the requests arrive.
 			resume := delayNextRead(t, server)
 			_ = framer.WriteSettingsAck()
 			awaitQueuedRead(t, server)

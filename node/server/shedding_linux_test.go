@@ -214,7 +214,7 @@ func TestLongBacklogIsTrimmedOnceClientsGiveUp(t *testing.T) {
 	}
 
 	var clients []net.Conn
-	for range 3 + excess + shortBacklog {
+	for range 2 + excess + shortBacklog {
 		clients = append(clients, dial(t, p.Addr().String()))
 	}
 	testutil.Eventually(t, "all are in the backlog", func() bool { return backlogLength(p) == len(clients) })
@@ -226,17 +226,10 @@ func TestLongBacklogIsTrimmedOnceClientsGiveUp(t *testing.T) {
 	}
 
 	p.listener.shed.givingUp.last.Store(new(time.Now().Add(time.Hour))) // outlasts a slow test
-	p.backlog.isHeld = true
-	p.shedConn(testutil.Must(p.AcceptTCP()), 2*maxDelay)
-	if got, want := backlogLength(p), len(clients)-2; got != want {
-		t.Errorf("while the node has enough work, the backlog has %d clients, want all %d", got, want)
-	}
-
-	p.backlog.isHeld = false
 	p.shedConn(testutil.Must(p.AcceptTCP()), 2*maxDelay)
 
 	next := closeLater(t, testutil.Must(p.AcceptTCP()))
-	if got, want := next.RemoteAddr().String(), clients[3+excess].LocalAddr().String(); got != want {
+	if got, want := next.RemoteAddr().String(), clients[2+excess].LocalAddr().String(); got != want {
 		t.Errorf("the next client is %s, want %s, the oldest of the last %d", got, want, shortBacklog)
 	}
 }
@@ -301,7 +294,6 @@ func TestPortWaitsForACrowd(t *testing.T) {
 
 				p := &port{listener: &listener{queue: q.workQueue}}
 				p.backlog.saturation.total = test.backlog
-				p.backlog.isHeld = true
 				p.listener.stopping.Store(test.isStopping)
 				accepted := make(chan struct{}, 100)
 				go func() {
@@ -314,9 +306,6 @@ func TestPortWaitsForACrowd(t *testing.T) {
 
 				if len(accepted) != test.wantAccepted {
 					t.Errorf("the port has accepted %d connections, want %d", len(accepted), test.wantAccepted)
-				}
-				if want := test.wantAccepted == 0; p.backlog.isHeld != want {
-					t.Errorf("the port is held: %t, want %t", p.backlog.isHeld, want)
 				}
 			})
 		})
