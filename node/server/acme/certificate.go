@@ -1,22 +1,15 @@
 package acme
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
-	"math/big"
 	"time"
 )
 
 // maxRemaining limits how early a certificate is renewed: never while it is valid for longer than this.
 const maxRemaining = 30 * 24 * time.Hour
-
-// selfSignedLifetime is how long the placeholder from newSelfSigned is valid.
-const selfSignedLifetime = 10 * 365 * 24 * time.Hour
 
 // maxClockSkew is how far ahead the NotBefore of a certificate can be. It covers a clock in the wrong time zone.
 const maxClockSkew = 24 * time.Hour
@@ -78,23 +71,4 @@ func decode(text []byte) *tls.Certificate {
 		return nil
 	}
 	return &certificate
-}
-
-// newSelfSigned returns a self-signed placeholder, which is served until a real certificate is available.
-func newSelfSigned(domain string) (*tls.Certificate, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return nil, err
-	}
-
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1),
-		DNSNames:     []string{domain},
-		NotAfter:     time.Now().Add(selfSignedLifetime),
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	if err != nil {
-		return nil, err
-	}
-	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, nil
 }

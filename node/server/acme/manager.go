@@ -19,7 +19,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -196,32 +195,10 @@ func (m *Manager) SetDomains(names []string) {
 	}
 }
 
-// Certificate returns the certificate of a domain, and nil if there is none yet. It never waits for an order.
-func (m *Manager) Certificate(domain string) *tls.Certificate {
-	m.mu.RLock()
-	d := m.byName[strings.ToLower(domain)]
-	m.mu.RUnlock()
-
-	if d == nil {
-		return nil
-	}
-	return d.served()
-}
-
 func (m *Manager) allDomains() []*domainState {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.domains
-}
-
-// AnyCertificate returns a certificate for clients that name no domain, such as health checks.
-func (m *Manager) AnyCertificate() *tls.Certificate {
-	for _, d := range m.allDomains() {
-		if certificate := d.served(); certificate != nil {
-			return certificate
-		}
-	}
-	return m.selfSigned
 }
 
 // Challenge returns the certificate that answers a tls-alpn-01 challenge. Call it for a handshake for which
