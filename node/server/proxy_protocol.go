@@ -9,6 +9,7 @@ import (
 	"net/netip"
 
 	"github.com/pires/go-proxyproto"
+	"github.com/pires/go-proxyproto/tlvparse"
 )
 
 // proxyHeaderSize is large enough for most PROXY protocol headers.
@@ -21,11 +22,11 @@ func init() {
 }
 
 // proxiedConn is a connection from a load balancer. It can begin with a PROXY protocol header, which contains the
-// address of the client.
+// address of the client, and in version 2 can say that the load balancer has terminated TLS.
 type proxiedConn struct {
 	net.Conn
 
-	conn       *Conn // gets the client address from the header
+	conn       *Conn // gets what the header says
 	headerRead bool
 	rest       *bufio.Reader // holds the bytes that were read past the header, and is dropped once it is empty
 }
@@ -46,8 +47,8 @@ func (c *proxiedConn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b)
 }
 
-// readHeader takes the client address from the PROXY protocol header, and counts the connection toward that client's
-// max_connections_per_client. It returns io.EOF if the client has too many connections.
+// readHeader takes the client address and the TLS field from the PROXY protocol header, and counts the connection
+// toward that client's max_connections_per_client. It returns io.EOF if the client has too many connections.
 func (c *proxiedConn) readHeader() error {
 	c.rest = bufio.NewReaderSize(c.Conn, proxyHeaderSize)
 
@@ -63,6 +64,8 @@ func (c *proxiedConn) readHeader() error {
 	if err != nil {
 		return err
 	}
+
+	c.conn.balancerTLS = balancerTLSOf(header)
 
 	client := proxiedClient(header)
 	if !client.IsValid() {
@@ -86,6 +89,41 @@ func proxiedClient(header *proxyproto.Header) netip.Addr {
 		return netip.Addr{}
 	}
 	return source.AddrPort().Addr().Unmap()
+}
+
+// balancerTLS is what the TLS field of a PROXY protocol header says about the connection from the client to the load
+// balancer. The field is PP2_TYPE_SSL in the specification.
+type balancerTLS uint8
+
+const (
+	tlsNotTerminated balancerTLS = iota // there is no field, or the load balancer has passed on the client's bytes
+	tlsTerminated                       // the client has used TLS, which ends at the load balancer
+	tlsUnknown                          // the field is malformed, so neither may be assumed
+)
+
+// balancerTLSOf reads the TLS field of a header. It ignores what the field says about a client certificate, because
+// server.tls.client_ca_file has not verified that certificate.
+func balancerTLSOf(header *proxyproto.Header) balancerTLS {
+	// The specification requires a receiver to discard the contents of a LOCAL header.
+	if header.Command.IsLocal() {
+		return tlsNotTerminated
+	}
+
+	fields, _ := header.TLVs() // a list that is cut off has no fields
+	for _, field := range fields {
+		if field.Type != proxyproto.PP2_TYPE_SSL {
+			continue
+		}
+
+		ssl, err := tlvparse.SSL(field)
+		if err != nil {
+			return tlsUnknown
+		}
+		if ssl.ClientSSL() {
+			return tlsTerminated
+		}
+	}
+	return tlsNotTerminated
 }
 
 // peekProxiedClient returns the client in the header that has arrived on a socket, or else the zero Addr. It neither

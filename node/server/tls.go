@@ -54,14 +54,15 @@ type verifiedClient struct {
 }
 
 // ClientCertificate returns the client's certificate in DER, or nil if it has sent none, or if it does not chain to one
-// of roots.
+// of roots. It also returns nil if a load balancer may have terminated the client's TLS, because the certificate would
+// then identify the load balancer.
 //
 // The handshake has already verified the chain, but a reload can remove a certificate authority while the connection is
 // open. So the chain is verified again, and the result is cached until roots changes.
 func (c *Conn) ClientCertificate(roots *x509.CertPool) []byte {
 	carrier := c.carrier()
 	conn, isTLS := carrier.Conn.(*tlslimit.Conn)
-	if !isTLS || roots == nil {
+	if !isTLS || roots == nil || carrier.balancerTLS != tlsNotTerminated {
 		return nil
 	}
 
