@@ -15,6 +15,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
+// errProxyHeader is the error for a PROXY protocol header where a request or a TLS handshake should begin.
+var errProxyHeader = fmt.Errorf("%w: a PROXY protocol header needs server.proxy_protocol, "+
+	"and its sender in server.trusted_proxies", problem.BadRequest)
+
 // readRequest reads and validates a request, apart from a body that is streamed. It returns io.EOF if none has begun.
 func (x *session) readRequest() error {
 	h := &x.ctx.Request.Header
@@ -90,12 +94,20 @@ func awaitHeader(reader *bufio.Reader) (fields int, err error) {
 				fields++
 			case bytes.Contains(line, []byte(" HTTP/")):
 				hasRequestLine = true
+			case !isEmpty && looksLikeProxyHeader(text):
+				return 0, errProxyHeader
 			case !isEmpty:
 				return 0, errRequestLine // a client of another protocol will not send an empty line
 			}
 		}
 	}
 	return 0, errTooManyLines
+}
+
+// looksLikeProxyHeader reports whether data begins like version 1 or 2 of the PROXY protocol. It needs only five bytes,
+// because a TLS error has no more.
+func looksLikeProxyHeader(data []byte) bool {
+	return bytes.HasPrefix(data, []byte("PROXY")) || bytes.HasPrefix(data, []byte("\r\n\r\n\x00"))
 }
 
 // readBody reads a body of up to MaxBufferedBody, and attaches any other as a stream.
@@ -135,6 +147,9 @@ func classifyReadError(err error) error {
 	}
 
 	if notTLS, ok := errors.AsType[tls.RecordHeaderError](err); ok {
+		if looksLikeProxyHeader(notTLS.RecordHeader[:]) {
+			return errProxyHeader
+		}
 		return fmt.Errorf("%w: %w", problem.BadRequest, notTLS)
 	}
 	if untrusted, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {

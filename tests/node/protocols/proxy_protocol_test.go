@@ -150,3 +150,33 @@ func TestProxyHeaderOfAnUntrustedPeerIsRejected(t *testing.T) {
 
 	expectClient(t, conn, proxyHeader(t, 1, "203.0.113.7:4711"), notServed)
 }
+
+func TestUnexpectedProxyHeaderNamesTheSetting(t *testing.T) {
+	t.Parallel()
+	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "node")
+	nodeTLS := fmt.Sprintf("tls: {cert_file: %q, key_file: %q}", certFile, keyFile)
+
+	tests := []struct {
+		name    string
+		version byte
+		server  []string
+	}{
+		{"version 1", 1, nil},
+		{"version 2", 2, nil},
+		{"version 1 on a port with TLS", 1, []string{nodeTLS}},
+		{"version 2 on a port with TLS", 2, []string{nodeTLS}},
+		{"an untrusted sender", 2, []string{"proxy_protocol: true, trusted_proxies: [192.0.2.1]"}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			node, _ := nodetest.Start(t, "routes: []", test.server...)
+			header := proxyHeader(t, test.version, "203.0.113.7:4711")
+
+			nodetest.Dial(t, node, header+"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+
+			line := nodetest.WaitForLog(t, node, "bad-request")
+			expectInLine(t, line, "server.proxy_protocol", "server.trusted_proxies")
+		})
+	}
+}
