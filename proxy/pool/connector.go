@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"time"
@@ -12,6 +13,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
+
+// errCannotConnect means that a dial has failed before its TLS handshake.
+var errCannotConnect = errors.New("cannot connect")
 
 // connector holds a pool's connections that use one set of TLS settings. Routes with different settings must not share
 // connections. A route would otherwise act with another route's client certificate, or use a server that its own CA
@@ -46,6 +50,10 @@ func (p *Pool) newConnector(settings TLSConfig) *connector {
 	if c.err != nil {
 		log.Error().Err(c.err).Msg("cannot configure upstream TLS")
 	}
+
+	// All connectors would share the session cache of the base configuration, and a resumed session keeps the client
+	// certificate of the route that began it.
+	c.tls.ClientSessionCache = nil
 
 	c.tls.ServerName = cmp.Or(settings.ServerName, p.Address.Host)
 	c.tls.NextProtos = []string{"http/1.1"}
@@ -103,7 +111,7 @@ func (p *Pool) dial(b *Backend, c *connector, timeout time.Duration) (conn, sock
 	socket, err = dial(ctx, "tcp", b.Addr)
 	if err != nil {
 		p.checkFamily()
-		return nil, nil, fmt.Errorf("cannot connect to %s: %w", b.Addr, err)
+		return nil, nil, fmt.Errorf("%w to %s: %w", errCannotConnect, b.Addr, err)
 	}
 	b.connectedAt.Store(new(b.now()))
 

@@ -18,11 +18,13 @@
 //     requests, see evidence.go. A request with nowhere else to go bypasses an open breaker unless the backend is
 //     silent, see trials.go. The nodes of a cluster share their breakers, see package breaker.
 //  6. Limits: each backend has a connection limit with a queue. One client gets only a share of the connections.
+//  7. TLS: routes with different TLS settings share a pool, but neither connections nor TLS sessions, see connector.go.
 //
 // # Trade-offs
 //
-// Routes with the same address share its limits and its health, so they must agree on those settings. Polling DNS
-// ignores the TTL of records, but no request waits for a lookup once a name has an address.
+// Routes with the same address share its limits and its health, so they must agree on those settings. That also
+// holds if they name different servers in SNI. Polling DNS ignores the TTL of records, but no request waits for a
+// lookup once a name has an address.
 //
 // Most of its tests forward requests. They are in package proxy and in tests/resilience.
 package pool

@@ -48,6 +48,7 @@ type settings struct {
 	breaker     breaker.Config
 	connections ConnectionsConfig
 	healthCheck healthCheck // disabled if Path is empty
+	hasMixedTLS bool        // the routes differ in their TLS settings
 }
 
 func defaultSettings() settings {
@@ -221,6 +222,7 @@ func (p *Pool) configure(users []*Upstream) {
 		usedConnectors[u.connector] = true
 		usedAccounts[u.AccountLimit] = true
 	}
+	merged.hasMixedTLS = len(usedConnectors) > 1
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -246,6 +248,7 @@ func (p *Pool) configure(users []*Upstream) {
 	for _, b := range p.all {
 		b.Conns.configure(merged.connections)
 		b.Breaker.Configure(merged.breaker)
+		b.hasMixedTLS.Store(merged.hasMixedTLS)
 	}
 	if !merged.healthCheck.equals(p.settings.healthCheck) {
 		p.restartChecksLocked(merged.healthCheck)
