@@ -1,4 +1,7 @@
-// Package certfile reads certificates from PEM files.
+// Package certfile reads certificates and keys from PEM files.
+//
+// The standard library skips a block that it cannot read, so a chain that is cut off loads as a shorter chain, which
+// clients cannot verify. Here, such a block is an error that names its line, as in nginx. See [Blocks].
 package certfile
 
 import (
@@ -10,25 +13,6 @@ import (
 	"sync"
 	"time"
 )
-
-// ReadRoots reads trusted root certificates. Without a file name it returns nil, which in [tls.Config] means the
-// system's roots.
-func ReadRoots(file string) (*x509.CertPool, error) {
-	if file == "" {
-		return nil, nil
-	}
-
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return nil, fmt.Errorf("cannot read root certificates: %w", err)
-	}
-
-	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(text) {
-		return nil, fmt.Errorf("must contain a PEM certificate, found none in %s", file)
-	}
-	return roots, nil
-}
 
 // SystemRoots is the setting to pass to [Advice] for connections that have no ca_file. Such connections use the
 // system's roots, which package x509 reads from the file that SSL_CERT_FILE names.
@@ -84,7 +68,7 @@ func NewReloader(certFile, keyFile string, onReload func(error)) (*Reloader, err
 	c.lastCheck = time.Now()
 
 	var err error
-	c.current, err = c.load()
+	c.current, err = ReadKeyPair(certFile, keyFile)
 	return c, err
 }
 
@@ -107,7 +91,7 @@ func (c *Reloader) refreshLocked() {
 	}
 	c.lastState = states
 
-	next, err := c.load()
+	next, err := ReadKeyPair(c.certFile, c.keyFile)
 	if err == nil {
 		c.current = next
 	}
@@ -121,12 +105,4 @@ func (c *Reloader) fileStates() (states [2]fileState) {
 		}
 	}
 	return states
-}
-
-func (c *Reloader) load() (*tls.Certificate, error) {
-	pair, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
-	if err != nil {
-		return nil, fmt.Errorf("cannot use the certificate in %s with the key in %s: %w", c.certFile, c.keyFile, err)
-	}
-	return &pair, nil
 }
