@@ -5,11 +5,12 @@ import (
 	"crypto/ecdsa"
 	"crypto/rsa"
 	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 )
 
 const (
@@ -82,25 +83,22 @@ func candidates(keys []key, algorithm, id string) []any {
 	return found
 }
 
-const (
-	pemBegin = "-----BEGIN "
-	pemEnd   = "-----END "
-)
+// unreadableError marks the error of a block that cannot be read, as opposed to a key that is read and then refused.
+type unreadableError struct{ error }
+
+func (e unreadableError) Unwrap() error { return e.error }
 
 // parsePEM parses public keys. A line "kid: NAME" directly above a key sets its ID. A key without ID matches every kid.
 // An invalid key does not affect the others, so parsePEM can return both keys and an error that says why some are
 // missing.
 func parsePEM(text []byte) ([]key, error) {
-	parts := strings.Split(string(text), pemBegin)
-	if last := len(parts) - 1; last > 0 && !strings.Contains(parts[last], pemEnd) {
-		return nil, fmt.Errorf("key %d: is incomplete PEM", last) // somebody may still be writing the file
-	}
-
 	var keys []key
 	var problems []error
-	for i, part := range parts[1:] {
-		textBefore := parts[i]
-		k, err := parseKeyBlock(kidComment(textBefore), pemBegin+part)
+	for i, block := range certfile.Blocks(text) {
+		k, err := parseKeyBlock(block)
+		if errors.Is(err, certfile.ErrIncomplete) {
+			return nil, fmt.Errorf("key %d: %w", i+1, err) // somebody may still be writing the file
+		}
 		if err != nil {
 			problems = append(problems, fmt.Errorf("key %d: %w", i+1, err))
 			continue
@@ -115,12 +113,12 @@ func parsePEM(text []byte) ([]key, error) {
 	return keys, errors.Join(problems...)
 }
 
-func parseKeyBlock(id, text string) (key, error) {
-	block, _ := pem.Decode([]byte(text))
-	if block == nil {
-		return key{}, errors.New("is invalid PEM")
+func parseKeyBlock(block certfile.Block) (key, error) {
+	if block.Err != nil {
+		return key{}, unreadableError{block.Err}
 	}
 
+	id := kidComment(block.TextBefore)
 	var material any
 	var err error
 	switch block.Type {
@@ -134,7 +132,7 @@ func parseKeyBlock(id, text string) (key, error) {
 		return key{}, fmt.Errorf("must be a PUBLIC KEY or a CERTIFICATE, got %.40q", block.Type)
 	}
 	if err != nil {
-		return key{}, errors.New("cannot be parsed as a public key")
+		return key{}, unreadableError{errors.New("cannot be parsed as a public key")}
 	}
 	return newKey(id, "", material)
 }
@@ -144,7 +142,7 @@ func parseKeyBlock(id, text string) (key, error) {
 func parseCertificate(id string, der []byte) (key, error) {
 	certificate, err := x509.ParseCertificate(der)
 	if err != nil {
-		return key{}, fmt.Errorf("cannot be parsed as a certificate: %w", err)
+		return key{}, unreadableError{fmt.Errorf("cannot be parsed as a certificate: %w", err)}
 	}
 
 	k, err := newKey(id, "", certificate.PublicKey)

@@ -259,13 +259,15 @@ func readFile(path string) func(context.Context) ([]byte, error) {
 	}
 }
 
-// CheckFile returns an error if a file has no valid key.
+// CheckFile returns an error if a file has no valid key, or a block that cannot be read.
 func CheckFile(path string) error {
 	text, err := readFile(path)(context.Background())
 	if err != nil {
 		return err
 	}
-	if keys, err := parsePEM(text); len(keys) == 0 {
+
+	keys, err := parsePEM(text)
+	if len(keys) == 0 || errors.As(err, &unreadableError{}) {
 		return err
 	}
 	return nil
