@@ -3,6 +3,7 @@ package telemetry
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"net/url"
 	"os"
@@ -14,6 +15,7 @@ import (
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 
+	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/envvar"
 )
 
@@ -65,11 +67,54 @@ func newExporter(c TraceConfig, log zerolog.Logger) (sdktrace.SpanExporter, erro
 		options = append(options, otlptracehttp.WithHeaders(headers))
 	}
 
+	tlsConfig, err := collectorTLS()
+	if err != nil {
+		return nil, err
+	}
+	if tlsConfig != nil {
+		options = append(options, otlptracehttp.WithTLSClientConfig(tlsConfig))
+	}
+
 	exporter, err := otlptracehttp.New(context.Background(), options...)
 	if err != nil {
 		return nil, fmt.Errorf("cannot use otel.endpoint with the variables OTEL_EXPORTER_OTLP_*: %w", err)
 	}
 	return exporter, nil
+}
+
+// collectorTLS reads the certificates that the OTEL_EXPORTER_OTLP_* variables name, and returns nil if they name none.
+// The exporter would read them too, but it skips what it cannot read. As there, the variables for traces take
+// precedence, and a client certificate needs both of its variables.
+func collectorTLS() (*tls.Config, error) {
+	file := func(name string) string { return strings.TrimSpace(os.Getenv(name)) }
+
+	caVariable := envvar.OTLPTracesCertificate
+	if file(caVariable) == "" {
+		caVariable = envvar.OTLPCertificate
+	}
+	roots, err := certfile.ReadRoots(file(caVariable))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", caVariable, err)
+	}
+
+	for _, names := range []struct{ certificate, key string }{
+		{envvar.OTLPTracesClientCertificate, envvar.OTLPTracesClientKey},
+		{envvar.OTLPClientCertificate, envvar.OTLPClientKey},
+	} {
+		if file(names.certificate) == "" || file(names.key) == "" {
+			continue
+		}
+		pair, err := certfile.ReadKeyPair(file(names.certificate), file(names.key))
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", names.certificate, err)
+		}
+		return &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{*pair}}, nil
+	}
+
+	if roots == nil {
+		return nil, nil // the exporter refuses an http endpoint if it has a TLS configuration
+	}
+	return &tls.Config{RootCAs: roots}, nil
 }
 
 // logSDKProblems sends the OpenTelemetry SDK's warnings and errors to log, without their arguments. By default, the SDK
@@ -82,6 +127,9 @@ func logSDKProblems(log zerolog.Logger) {
 	warn := func(_, text string) {
 		if tracesURLErr == nil && strings.Contains(text, `"msg"="parse url"`) {
 			return
+		}
+		if strings.Contains(text, `"msg"="create tls `) {
+			return // collectorTLS has read the file, which the exporter cannot if it has a byte order mark
 		}
 		log.Warn().Str("error", text).Msg("OpenTelemetry reports a problem")
 	}

@@ -25,6 +25,13 @@ const (
 	OTLPTracesEndpoint = "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"
 	OTLPProtocol       = "OTEL_EXPORTER_OTLP_PROTOCOL"
 	OTLPTracesProtocol = "OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"
+
+	OTLPCertificate             = "OTEL_EXPORTER_OTLP_CERTIFICATE"
+	OTLPTracesCertificate       = "OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE"
+	OTLPClientCertificate       = "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE"
+	OTLPTracesClientCertificate = "OTEL_EXPORTER_OTLP_TRACES_CLIENT_CERTIFICATE"
+	OTLPClientKey               = "OTEL_EXPORTER_OTLP_CLIENT_KEY"
+	OTLPTracesClientKey         = "OTEL_EXPORTER_OTLP_TRACES_CLIENT_KEY"
 )
 
 // All returns the names above. They stay compatible, which a test checks.
@@ -33,5 +40,7 @@ func All() []string {
 		Environment, Admin, NoColor, NotifySocket, ReloadSocket, StateHome, Home, VariablesFile,
 		OTelDisabled, OTelExporter, OTelSampler, OTelPropagators,
 		OTLPEndpoint, OTLPTracesEndpoint, OTLPProtocol, OTLPTracesProtocol,
+		OTLPCertificate, OTLPClientCertificate, OTLPClientKey,
+		OTLPTracesCertificate, OTLPTracesClientCertificate, OTLPTracesClientKey,
 	}
 }
