@@ -3,11 +3,14 @@ package node
 import (
 	"crypto/tls"
 	"fmt"
+	"slices"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/tlslimit"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/server/acme"
+	"github.com/go-api-gateway-pro/gateway/node/server/sni"
 )
 
 // serverTLS returns the TLS configuration of the data port, or nil if no certificate is configured. A changed
@@ -51,30 +54,58 @@ func (n *Node) serverTLS(cfg config.ServerTLS) (*tls.Config, error) {
 	return tlsConfig, nil
 }
 
-// selectCertificate returns the certificate for the host name that the client asks for (SNI). A certificate from ACME
-// takes precedence over the certificate files. If nothing matches, the first file is the default.
+// selectCertificate returns the best certificate for the host name that the client asks for, see package sni.
 func (n *Node) selectCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-	files := n.certificateFiles
+	manager := n.certificates
+	if manager == nil && len(n.certificateFiles) == 1 {
+		return n.certificateFiles[0].Certificate(), nil
+	}
+	if manager != nil && acme.IsChallenge(hello) {
+		return manager.Challenge(hello)
+	}
 
-	if n.certificates != nil {
-		if acme.IsChallenge(hello) {
-			return n.certificates.Challenge(hello)
-		}
-		if certificate := n.certificates.Certificate(hello.ServerName); certificate != nil {
-			return certificate, nil
+	files := n.fileCertificates()
+	if best := sni.Select(hello, n.candidates(hello.ServerName, files), time.Now()); best != nil {
+		return best, nil
+	}
+
+	if manager != nil {
+		// The default would show the clients of a domain that waits for its certificate the name of another domain.
+		if placeholder := manager.Placeholder(hello.ServerName); placeholder != nil {
+			return placeholder, nil
 		}
 		if len(files) == 0 {
-			return n.certificates.AnyCertificate(), nil
+			return manager.AnyCertificate(), nil
 		}
 	}
 
-	for _, file := range files {
-		certificate := file.Certificate()
-		if len(files) > 1 && hello.SupportsCertificate(certificate) == nil {
+	// The default is the first file. A client that names no host gets the first one that it supports.
+	for _, certificate := range files {
+		if hello.ServerName == "" && hello.SupportsCertificate(certificate) == nil {
 			return certificate, nil
 		}
 	}
-	return files[0].Certificate(), nil
+	return files[0], nil
+}
+
+// fileCertificates returns the current certificate of each file, in the order of the configuration.
+func (n *Node) fileCertificates() []*tls.Certificate {
+	certificates := make([]*tls.Certificate, len(n.certificateFiles))
+	for i, file := range n.certificateFiles {
+		certificates[i] = file.Certificate()
+	}
+	return certificates
+}
+
+// candidates returns the certificates that compete for a name. One from ACME comes before the files, so it wins a tie.
+func (n *Node) candidates(name string, files []*tls.Certificate) []*tls.Certificate {
+	if n.certificates == nil {
+		return files
+	}
+	if ordered := n.certificates.Certificate(name); ordered != nil {
+		return append([]*tls.Certificate{ordered}, files...)
+	}
+	return files
 }
 
 // loadCertificates loads the certificate files that the configuration names.
@@ -105,14 +136,60 @@ func (n *Node) loadCertificates(cfg config.ServerTLS) ([]*certfile.Reloader, err
 	return loaded, nil
 }
 
-// certificateStatuses describes the certificates of the data port.
+// certificateStatuses describes the certificates of the data port. It has an entry for each ACME domain and for one
+// name of each file. An entry has the validity of the certificate that expires first among those that are served for
+// its name, so a certificate that better ones replace for all its names does not count.
 func (n *Node) certificateStatuses() []acme.Status {
-	all := []acme.Status{}
-	for _, c := range n.certificateFiles {
-		all = append(all, acme.StatusOf(c.Certificate()))
-	}
+	now := time.Now()
+	files := n.fileCertificates()
+	servedFor := func(name string) []*tls.Certificate { return sni.Served(name, n.candidates(name, files), now) }
+
+	var domains []acme.Status
 	if n.certificates != nil {
-		all = append(all, n.certificates.Statuses()...)
+		domains = n.certificates.Statuses()
+	}
+
+	all := []acme.Status{}
+	served := map[string][]*tls.Certificate{}
+	for _, status := range domains {
+		all = append(all, status)
+		served[status.Domain] = servedFor(status.Domain)
+	}
+
+	for i, certificate := range files {
+		leaf := certificate.Leaf
+		isServedFor := func(name string) bool { return slices.Contains(servedFor(name), certificate) }
+
+		var name string
+		var certificates []*tls.Certificate
+		switch index := slices.IndexFunc(leaf.DNSNames, isServedFor); {
+		case index >= 0:
+			name = leaf.DNSNames[index]
+			certificates = servedFor(name)
+		case len(leaf.DNSNames) == 0: // it is meant for clients that name no host
+			name = leaf.Subject.CommonName
+			certificates = []*tls.Certificate{certificate}
+		case i == 0 && len(leaf.IPAddresses) > 0: // clients that connect to an address still get the default
+			name = leaf.IPAddresses[0].String()
+			certificates = []*tls.Certificate{certificate}
+		default:
+			name = leaf.DNSNames[0]
+			certificates = servedFor(name)
+		}
+
+		if _, isListed := served[name]; !isListed {
+			all = append(all, acme.Status{Domain: name})
+		}
+		served[name] = append(served[name], certificates...)
+	}
+
+	byExpiry := func(a, b *tls.Certificate) int { return a.Leaf.NotAfter.Compare(b.Leaf.NotAfter) }
+	for i, status := range all {
+		if certificates := served[status.Domain]; len(certificates) > 0 {
+			first := slices.MinFunc(certificates, byExpiry).Leaf
+			all[i].NotBefore = first.NotBefore
+			all[i].Expires = first.NotAfter
+		}
 	}
 	return all
 }

@@ -29,7 +29,8 @@ func TestMetricsFollowPrometheusConventions(t *testing.T) {
 
 // The gateway of these tests does not export these metrics. Other tests check them.
 const (
-	onlyWithTLS        = "gateway_certificate_expiry_timestamp_seconds"
+	certificateExpiry  = "gateway_certificate_expiry_timestamp_seconds"
+	certificateStart   = "gateway_certificate_not_before_timestamp_seconds"
 	onlyWithMiddleware = "gateway_middleware_duration_seconds"
 )
 
@@ -48,8 +49,9 @@ func TestMetricsAreDocumented(t *testing.T) {
 	}
 
 	existing := metricNames(node.metricsPage(t))
-	// These two exist, but not on this node.
-	existing[onlyWithTLS] = true
+	// These exist, but not on this node.
+	existing[certificateExpiry] = true
+	existing[certificateStart] = true
 	existing[onlyWithMiddleware] = true
 
 	for name := range existing {

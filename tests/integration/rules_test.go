@@ -33,7 +33,8 @@ func TestRulesAndPanelsUseExistingMetrics(t *testing.T) {
 	node := startWithAllFeatures(t)
 	node.updateAllMetrics(t)
 
-	existing := map[string]bool{"up": true, onlyWithTLS: true} // Prometheus itself adds "up"
+	// Prometheus itself adds "up".
+	existing := map[string]bool{"up": true, certificateExpiry: true, certificateStart: true}
 	for name := range metricNames(node.metricsPage(t)) {
 		existing[name] = true
 		existing[name+"_bucket"] = true // the series of a histogram; allowed for any name

@@ -164,7 +164,7 @@ func New(opts Options) (*Manager, error) {
 		return nil, err
 	}
 
-	selfSigned, err := newSelfSigned(opts.Domains[0])
+	selfSigned, err := newSelfSigned()
 	if err != nil {
 		return nil, err
 	}

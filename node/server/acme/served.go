@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"math/big"
 	"strings"
 	"time"
@@ -16,14 +17,26 @@ const selfSignedLifetime = 10 * 365 * 24 * time.Hour
 
 // Certificate returns the certificate of a domain, and nil if there is none yet. It never waits for an order.
 func (m *Manager) Certificate(domain string) *tls.Certificate {
-	m.mu.RLock()
-	d := m.byName[strings.ToLower(domain)]
-	m.mu.RUnlock()
-
+	d := m.findDomain(domain)
 	if d == nil {
 		return nil
 	}
 	return d.served()
+}
+
+// Placeholder returns the self-signed certificate that a domain gets while it waits for its first one. It returns nil
+// if the domain is not one of the manager's.
+func (m *Manager) Placeholder(domain string) *tls.Certificate {
+	if m.findDomain(domain) == nil {
+		return nil
+	}
+	return m.selfSigned
+}
+
+func (m *Manager) findDomain(name string) *domainState {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.byName[strings.ToLower(name)]
 }
 
 // AnyCertificate returns a certificate for clients that name no domain, such as health checks.
@@ -36,8 +49,9 @@ func (m *Manager) AnyCertificate() *tls.Certificate {
 	return m.selfSigned
 }
 
-// newSelfSigned returns a self-signed placeholder, which is served until a real certificate is available.
-func newSelfSigned(domain string) (*tls.Certificate, error) {
+// newSelfSigned returns a self-signed placeholder, which is served until a real certificate is available. It names no
+// domain, because all domains share it, and the clients of one must not learn the name of another.
+func newSelfSigned() (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
@@ -45,7 +59,7 @@ func newSelfSigned(domain string) (*tls.Certificate, error) {
 
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1),
-		DNSNames:     []string{domain},
+		Subject:      pkix.Name{CommonName: "no certificate yet"},
 		NotAfter:     time.Now().Add(selfSignedLifetime),
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)

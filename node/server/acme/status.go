@@ -10,6 +10,8 @@ import (
 type Status struct {
 	Domain  string    `json:"domain"`
 	Expires time.Time `json:"expires"` // the zero time if the domain has no certificate yet
+	// NotBefore is the start of validity of the certificate that Expires describes.
+	NotBefore time.Time `json:"not_before,omitzero"`
 
 	// Failure says why this node cannot use the store, or else why the latest order has failed, on whichever node. It
 	// is empty if no certificate is due.
