@@ -177,12 +177,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a weak jwt.secret, so anyone can create tokens"
 
+      # Fires with 14 days or a sixth of the lifetime left, whichever is less: 14 days of 90, and one day of six.
+      # Renewal through ACME is due with at least a third left, so by then it has failed for a while.
       - alert: GatewayCertificateExpires
-        expr: gateway_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: |
+          gateway_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          unless gateway_certificate_expiry_timestamp_seconds - time()
+            > (gateway_certificate_expiry_timestamp_seconds - gateway_certificate_not_before_timestamp_seconds) / 6
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.domain }} on {{ $labels.instance }} expires in less than 14 days or is missing"
+          summary: "The certificate of {{ $labels.domain }} on {{ $labels.instance }} expires soon or is missing"
 
       - alert: GatewayTelemetryDropped
         expr: rate(gateway_trace_spans_dropped_total[5m]) > 0 or rate(gateway_log_dropped_total[5m]) > 0

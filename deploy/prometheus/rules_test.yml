@@ -442,19 +442,61 @@ tests:
       - {eval_time: 6m, alertname: GatewayWeakSecret, exp_alerts: []}
   - name: GatewayCertificateExpires fires
     interval: 1m
-    input_series:
-      - {series: 'gateway_certificate_expiry_timestamp_seconds{instance="a", domain="api.example.com"}', values: '1000000x90'}
+    input_series: # a test starts at the time 0, and a day has 86400 seconds
+      # 1 of 6 days is left
+      - {series: 'gateway_certificate_expiry_timestamp_seconds{instance="a", domain="six.example"}', values: '86400x90'}
+      - {series: 'gateway_certificate_not_before_timestamp_seconds{instance="a", domain="six.example"}', values: '-432000x90'}
+      # 13 of 90 days are left
+      - {series: 'gateway_certificate_expiry_timestamp_seconds{instance="a", domain="ninety.example"}', values: '1123200x90'}
+      - {series: 'gateway_certificate_not_before_timestamp_seconds{instance="a", domain="ninety.example"}', values: '-6652800x90'}
+      # 13 of 365 days are left
+      - {series: 'gateway_certificate_expiry_timestamp_seconds{instance="a", domain="year.example"}', values: '1123200x90'}
+      - {series: 'gateway_certificate_not_before_timestamp_seconds{instance="a", domain="year.example"}', values: '-30412800x90'}
+      # expired yesterday
+      - {series: 'gateway_certificate_expiry_timestamp_seconds{instance="a", domain="expired.example"}', values: '-86400x90'}
+      - {series: 'gateway_certificate_not_before_timestamp_seconds{instance="a", domain="expired.example"}', values: '-7862400x90'}
+      # no certificate yet
+      - {series: 'gateway_certificate_expiry_timestamp_seconds{instance="a", domain="missing.example"}', values: '0x90'}
+      - {series: 'gateway_certificate_not_before_timestamp_seconds{instance="a", domain="missing.example"}', values: '0x90'}
+      # 13 days are left, on a node without the second metric
+      - {series: 'gateway_certificate_expiry_timestamp_seconds{instance="a", domain="old.example"}', values: '1123200x90'}
     alert_rule_test:
       - eval_time: 70m
         alertname: GatewayCertificateExpires
         exp_alerts:
-          - exp_labels: {severity: "warning", instance: "a", domain: "api.example.com"}
+          - exp_labels: {severity: "warning", instance: "a", domain: "six.example"}
             exp_annotations:
-              summary: "The certificate of api.example.com on a expires in less than 14 days or is missing"
+              summary: "The certificate of six.example on a expires soon or is missing"
+          - exp_labels: {severity: "warning", instance: "a", domain: "ninety.example"}
+            exp_annotations:
+              summary: "The certificate of ninety.example on a expires soon or is missing"
+          - exp_labels: {severity: "warning", instance: "a", domain: "year.example"}
+            exp_annotations:
+              summary: "The certificate of year.example on a expires soon or is missing"
+          - exp_labels: {severity: "warning", instance: "a", domain: "expired.example"}
+            exp_annotations:
+              summary: "The certificate of expired.example on a expires soon or is missing"
+          - exp_labels: {severity: "warning", instance: "a", domain: "missing.example"}
+            exp_annotations:
+              summary: "The certificate of missing.example on a expires soon or is missing"
+          - exp_labels: {severity: "warning", instance: "a", domain: "old.example"}
+            exp_annotations:
+              summary: "The certificate of old.example on a expires soon or is missing"
   - name: GatewayCertificateExpires keeps quiet
     interval: 1m
     input_series:
-      - {series: 'gateway_certificate_expiry_timestamp_seconds{instance="a", domain="api.example.com"}', values: '2000000x90'}
+      # 2 of 6 days are left
+      - {series: 'gateway_certificate_expiry_timestamp_seconds{instance="a", domain="six.example"}', values: '172800x90'}
+      - {series: 'gateway_certificate_not_before_timestamp_seconds{instance="a", domain="six.example"}', values: '-345600x90'}
+      # 10 of 45 days are left
+      - {series: 'gateway_certificate_expiry_timestamp_seconds{instance="a", domain="forty-five.example"}', values: '864000x90'}
+      - {series: 'gateway_certificate_not_before_timestamp_seconds{instance="a", domain="forty-five.example"}', values: '-3024000x90'}
+      # 15 of 90 days are left
+      - {series: 'gateway_certificate_expiry_timestamp_seconds{instance="a", domain="ninety.example"}', values: '1296000x90'}
+      - {series: 'gateway_certificate_not_before_timestamp_seconds{instance="a", domain="ninety.example"}', values: '-6480000x90'}
+      # 15 of 365 days are left
+      - {series: 'gateway_certificate_expiry_timestamp_seconds{instance="a", domain="year.example"}', values: '1296000x90'}
+      - {series: 'gateway_certificate_not_before_timestamp_seconds{instance="a", domain="year.example"}', values: '-30240000x90'}
     alert_rule_test:
       - {eval_time: 70m, alertname: GatewayCertificateExpires, exp_alerts: []}
   - name: GatewayTelemetryDropped fires

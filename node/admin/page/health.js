@@ -79,8 +79,14 @@ function certificatesItem(state) {
   return {
     name: "Certificates",
     value: secondsLeft > 0 ? `${duration(secondsLeft)} left` : "missing or expired",
-    isProblem: secondsLeft < certificateWarningTime,
+    isProblem: state.certificates.some((certificate) => expiresSoon(certificate, state.now)),
   };
+}
+
+/** Follows the alert GatewayCertificateExpires: 14 days or a sixth of the lifetime are left, whichever is less. */
+function expiresSoon(certificate, now) {
+  const lifetime = certificate.not_before ? between(certificate.not_before, certificate.expires) : Infinity;
+  return between(now, certificate.expires) < Math.min(certificateWarningTime, lifetime / 6);
 }
 
 function showSummary(state) {
