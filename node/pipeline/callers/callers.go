@@ -66,8 +66,9 @@ type callerState struct {
 	cancel       context.CancelFunc // cancels the request
 	stopUpstream func()             // is set if cancel does not stop the upstream call
 
-	checks int   // how often the caller was due to be checked
-	ended  error // an *endedError, once the caller is shut out
+	checks      int   // how often the caller was due to be checked
+	ended       error // an *endedError, once the caller is shut out
+	isBeingTold bool  // the response is the error in ended
 }
 
 //nolint:gochecknoglobals // a pool holds no state
@@ -138,6 +139,16 @@ func (c *Caller) WhyEnded() error {
 	return c.ended
 }
 
+// AcknowledgeEnd is like [Caller.WhyEnded], for a request that makes the error its response. The request is then not
+// aborted any more: that response gives the caller nothing, and it may have to wait behind others on its connection.
+func (c *Caller) AcknowledgeEnd() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.isBeingTold = c.ended != nil
+	return c.ended
+}
+
 // Run ends the requests whose callers are shut out. It blocks until ctx is done.
 func (w *Watcher) Run(ctx context.Context) {
 	for deadline.Sleep(ctx, callerCheckInterval) {
@@ -170,7 +181,9 @@ func (w *Watcher) checkCaller(c *Caller) {
 	}
 
 	if c.ended != nil {
-		c.conn.Abort()
+		if !c.isBeingTold {
+			c.conn.Abort()
+		}
 	} else if cause := w.whyShutOut(&c.callerState); cause != nil {
 		c.ended = &endedError{cause}
 		if c.isGRPC {

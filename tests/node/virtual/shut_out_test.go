@@ -72,6 +72,25 @@ func TestShutOutRequestEndsWithinFourSeconds(t *testing.T) {
 	})
 }
 
+// On a slow HTTP/2 connection, the 401 can wait for seconds. A reset in its place would make the client try again.
+func TestShutOutCallerOnASlowConnectionGetsItsError(t *testing.T) {
+	t.Parallel()
+	inBubble(t, hang, func(b *bubble) {
+		g := b.start(withKeys(privateRoute, "ann", "bob"))
+		client := g.client(overHTTP2)
+		client.Transport.(*http.Transport).HTTP2 = &http.HTTP2Config{MaxReceiveBufferPerStream: 16}
+		time.AfterFunc(time.Second, func() { g.reload(withKeys(privateRoute, "bob")) })
+
+		resp := g.open(client, http.MethodGet, "X-API-Key", "key-of-ann")
+		time.Sleep(3 * time.Second)
+		body, err := io.ReadAll(resp.Body)
+
+		if resp.StatusCode != http.StatusUnauthorized || err != nil {
+			b.Errorf("got status %d, %q and error %v, want a complete 401", resp.StatusCode, body, err)
+		}
+	})
+}
+
 // The request that logs a user out, or that rotates her key, must still get its response.
 func TestShortRequestOfAShutOutCallerCompletes(t *testing.T) {
 	t.Parallel()
