@@ -26,23 +26,31 @@ type Store struct {
 // Get returns a decrypted value, or nil if there is none. If no key decrypts it, the error is [ErrUnreadable]. If it
 // was encrypted with an older key, Get writes it again with the first key.
 func (s Store) Get(ctx context.Context, name string) ([]byte, error) {
+	value, hasOlderKey, err := s.open(ctx, name)
+	if hasOlderKey {
+		err = s.Put(ctx, name, value)
+	}
+	return value, err
+}
+
+// Peek is like Get, but writes nothing.
+func (s Store) Peek(ctx context.Context, name string) ([]byte, error) {
+	value, _, err := s.open(ctx, name)
+	return value, err
+}
+
+func (s Store) open(ctx context.Context, name string) (value []byte, hasOlderKey bool, err error) {
 	sealed, err := s.Values.Get(ctx, name)
 	if err != nil || sealed == nil {
-		return nil, err
+		return nil, false, err
 	}
 
 	for i, key := range s.Keyring.Keys() {
-		value, err := key.Open(nil, nil, sealed, []byte(name))
-		if err != nil {
-			continue
+		if value, err := key.Open(nil, nil, sealed, []byte(name)); err == nil {
+			return value, i > 0, nil
 		}
-
-		if i > 0 {
-			err = s.Put(ctx, name, value)
-		}
-		return value, err
 	}
-	return nil, ErrUnreadable
+	return nil, false, ErrUnreadable
 }
 
 // Put encrypts and writes a value.
