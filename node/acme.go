@@ -23,15 +23,21 @@ func (n *Node) newCertificateManager() (*acme.Manager, error) {
 	if err != nil {
 		return nil, err
 	}
+	hmacKey, err := acmeConfig.ExternalAccount.Key()
+	if err != nil {
+		return nil, err
+	}
 
 	opts := acme.Options{
-		Domains:      acmeConfig.Domains,
-		Email:        acmeConfig.Email,
-		DirectoryURL: acmeConfig.DirectoryURL,
-		Roots:        roots,
-		HasHTTPPort:  cfg.Server.HTTPPort != 0,
-		Dial:         n.options.DialDomain,
-		Log:          n.log,
+		Domains:         acmeConfig.Domains,
+		Email:           acmeConfig.Email,
+		DirectoryURL:    acmeConfig.DirectoryURL,
+		Roots:           roots,
+		Profile:         acmeConfig.Profile,
+		ExternalAccount: acme.ExternalAccount{KeyID: acmeConfig.ExternalAccount.KeyID, HMACKey: hmacKey},
+		HasHTTPPort:     cfg.Server.HTTPPort != 0,
+		Dial:            n.options.DialDomain,
+		Log:             n.log,
 	}
 
 	dir := acmeConfig.StorageDir

@@ -38,26 +38,33 @@ func (v Values) Put(ctx context.Context, name string, value []byte) error {
 	return v.Client.Set(ctx, v.valueKey(name), value, valueTime).Err()
 }
 
-// Lock tries to take a lock without waiting, and reports whether it has succeeded. The lock is held until
-// [Values.Unlock], or until it expires after d.
-func (v Values) Lock(ctx context.Context, name string, d time.Duration) (bool, error) {
-	err := v.Client.SetArgs(ctx, v.lockKey(name), "", redis.SetArgs{Mode: "NX", TTL: d}).Err()
-	if errors.Is(err, redis.Nil) {
-		// The lock is taken. Cap its TTL at d. Nodes never set a longer one, but a key that something else has written
-		// might never expire, and would block the lock forever.
-		return false, v.Client.ExpireLT(ctx, v.lockKey(name), d).Err()
-	}
-	return err == nil, err
+// lockScript takes or extends a lock. If somebody else has it, the script caps its TTL. Nodes never set a longer one,
+// but a key that something else has written might never expire, and would block the lock forever. Such a key can have
+// any type, so GET may fail.
+const lockScript = `
+local owner = redis.pcall("get", KEYS[1])
+if owner and owner ~= ARGV[1] then
+	redis.call("expire", KEYS[1], ARGV[2], "LT")
+	return 0
+end
+redis.call("set", KEYS[1], ARGV[1], "EX", ARGV[2])
+return 1`
+
+const unlockScript = `
+if redis.pcall("get", KEYS[1]) == ARGV[1] then
+	redis.call("del", KEYS[1])
+end
+return 0`
+
+// Lock takes a lock that is free, or extends one that the owner already has, and reports whether the owner has it now.
+// It does not wait. The lock is held until [Values.Unlock], or until it expires after d, which is in whole seconds.
+func (v Values) Lock(ctx context.Context, name, owner string, d time.Duration) (bool, error) {
+	return v.Client.Eval(ctx, lockScript, []string{v.lockKey(name)}, owner, int64(d/time.Second)).Bool()
 }
 
-// Extend makes a lock expire after d from now. Locks have no owner, so a late call extends the next holder's.
-func (v Values) Extend(ctx context.Context, name string, d time.Duration) error {
-	return v.Client.Expire(ctx, v.lockKey(name), d).Err()
-}
-
-// Unlock releases a lock.
-func (v Values) Unlock(ctx context.Context, name string) error {
-	return v.Client.Del(ctx, v.lockKey(name)).Err()
+// Unlock releases a lock if the owner has it.
+func (v Values) Unlock(ctx context.Context, name, owner string) error {
+	return v.Client.Eval(ctx, unlockScript, []string{v.lockKey(name)}, owner).Err()
 }
 
 func (v Values) valueKey(name string) string { return v.Client.Prefix + "value:" + name }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -196,6 +197,14 @@ func TestInvalidServerSection(t *testing.T) {
 		"server.tls.acme: needs redis.addrs", "server.tls.acme: needs cluster.secret_key")
 	expectErrors(t, `server: {tls: {acme: {domains: ["*.example"]}}}`,
 		"server.tls.acme.domains[0]: must be a domain in lower case")
+	expectErrors(t, `server: {tls: {acme: {domains: [bücher.example]}}}`,
+		`server.tls.acme.domains[0]: must be written in Punycode, as "xn--bcher-kva.example"`)
+	expectErrors(t, `server: {tls: {acme: {domains: [a.example], external_account: {key_id: a}}}}`,
+		"server.tls.acme.external_account.hmac_key: must not be empty when key_id is set")
+	expectErrors(t, `server: {tls: {acme: {domains: [a.example], external_account: {hmac_key: YQ}}}}`,
+		"server.tls.acme.external_account.key_id: must not be empty when hmac_key is set")
+	expectErrors(t, `server: {tls: {acme: {domains: [a.example], external_account: {key_id: a, hmac_key: "a b"}}}}`,
+		"server.tls.acme.external_account.hmac_key: must be in Base64")
 	expectErrors(t, `server: {port: 80, http_port: 80, tls: {acme: {domains: [a.example], storage_dir: /data}}}`,
 		"server.http_port: must differ from port, got 80")
 	expectErrors(t, `server: {http_port: 80}`, "server.http_port: needs tls.cert_file or tls.acme, "+
@@ -680,6 +689,15 @@ func TestGossipKeysNeedNoRestart(t *testing.T) {
 	// Encryption is switched off, and on.
 	f(`"${KEY}"`, `""`, "cluster.secret_key")
 	f(`"${NONE:-}"`, `["${KEY}"]`, "cluster.secret_key")
+}
+
+func TestExternalAccountKeyHasEitherAlphabetOfBase64(t *testing.T) {
+	t.Parallel()
+	for _, text := range []secret.String{"-_8", "-_8=", "+/8=", "+/8=\n"} {
+		if got, err := (ExternalAccount{HMACKey: text}).Key(); string(got) != "\xfb\xff" {
+			t.Errorf("%q: got %x and the error %v, want fbff", string(text), got, err)
+		}
+	}
 }
 
 func TestACMEDomainsNeedNoRestart(t *testing.T) {

@@ -2,12 +2,15 @@ package config
 
 import (
 	"crypto/x509"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"net"
 	"net/url"
 	"slices"
 	"strings"
+
+	"golang.org/x/net/idna"
 
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
@@ -38,12 +41,49 @@ type ACME struct {
 	// StorageDir is where a node keeps its certificates and the account key, or in a cluster a copy of those in Redis.
 	// The default is in the state directory.
 	StorageDir string `yaml:"storage_dir" is:"file" needs:"domains"`
+	// Profile selects one of the kinds of certificates that the certificate authority offers, such as shortlived.
+	Profile string `yaml:"profile" needs:"domains"`
+	// ExternalAccount names a customer of the certificate authority. ZeroSSL and Google Trust Services need it.
+	ExternalAccount ExternalAccount `yaml:"external_account" is:"off" required:"key_id and hmac_key" needs:"domains"`
+}
+
+// ExternalAccount is the external account binding (EAB) that a certificate authority has given out.
+type ExternalAccount struct {
+	KeyID   string        `yaml:"key_id"`
+	HMACKey secret.String `yaml:"hmac_key"` // in Base64
+}
+
+// Key decodes HMACKey. Certificate authorities show it in either alphabet of Base64, with or without padding.
+func (c ExternalAccount) Key() ([]byte, error) {
+	toURLAlphabet := strings.NewReplacer("+", "-", "/", "_", "=", "")
+
+	key, err := base64.RawURLEncoding.DecodeString(toURLAlphabet.Replace(strings.TrimSpace(string(c.HMACKey))))
+	if err != nil {
+		return nil, check.Errorf("hmac_key", "must be in Base64, as the certificate authority shows it: %v", err)
+	}
+	return key, nil
+}
+
+// Validate returns all problems joined. Each is a [check.FieldError].
+func (c ExternalAccount) Validate() error {
+	_, err := c.Key()
+	return errors.Join(
+		err,
+		check.If(c.KeyID == "" && c.HMACKey != "", "key_id", "must not be empty when hmac_key is set"),
+		check.If(c.KeyID != "" && c.HMACKey == "", "hmac_key", "must not be empty when key_id is set"),
+	)
 }
 
 // Validate returns all problems joined. Each is a [check.FieldError].
 func (c ACME) Validate() error {
 	var problems []error
 	for i, domain := range c.Domains {
+		if ascii, err := idna.Lookup.ToASCII(domain); err == nil && ascii != strings.ToLower(domain) {
+			problems = append(problems, check.Errorf(fmt.Sprintf("domains[%d]", i),
+				"must be written in Punycode, as %q, got %q", ascii, domain))
+			continue
+		}
+
 		hasOtherCharacters := strings.Trim(domain, "abcdefghijklmnopqrstuvwxyz0123456789-.") != ""
 		hasSeveralLabels := strings.Contains(strings.Trim(domain, "."), ".")
 		if hasOtherCharacters || !hasSeveralLabels || net.ParseIP(domain) != nil {
@@ -60,7 +100,7 @@ func (c ACME) Validate() error {
 	}
 
 	_, err = c.Roots()
-	problems = append(problems, err)
+	problems = append(problems, err, check.Section("external_account", c.ExternalAccount.Validate()))
 	return errors.Join(problems...)
 }
 
@@ -68,11 +108,6 @@ func (c ACME) Validate() error {
 func (c ACME) Roots() (*x509.CertPool, error) {
 	roots, err := certfile.ReadRoots(c.CAFile)
 	return roots, check.Section("ca_file", err)
-}
-
-// MayBeHTTPChallenge reports whether a request without TLS can be an HTTP-01 challenge for this node or another one.
-func (c ACME) MayBeHTTPChallenge(path string) bool {
-	return len(c.Domains) > 0 && strings.HasPrefix(path, "/.well-known/acme-challenge/")
 }
 
 // validateACME checks what other sections must contain for automatic certificates.

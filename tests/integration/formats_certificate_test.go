@@ -84,6 +84,7 @@ func (ca *trustingCA) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Replay-Nonce", "nonce")
 	respond := func(status int, location, body string) {
 		w.Header().Set("Location", "https://"+r.Host+location)
+		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(status)
 		fmt.Fprint(w, strings.ReplaceAll(body, "URL", "https://"+r.Host))
 	}
@@ -102,6 +103,7 @@ func (ca *trustingCA) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		ca.issued.Store(new(ca.issue(request.CSR)))
 		respond(200, "/order", `{"status": "valid", "certificate": "URL/certificate"}`)
 	case "/certificate":
+		w.Header().Set("Content-Type", "application/pem-certificate-chain")
 		_ = pem.Encode(w, &pem.Block{Type: "CERTIFICATE", Bytes: *ca.issued.Load()})
 	}
 }

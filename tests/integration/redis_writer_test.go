@@ -224,16 +224,16 @@ func TestManipulatedLockStillExpires(t *testing.T) {
 	server := harness.StartRedis(t)
 	ctx := t.Context()
 	values := redisclient.Values{Client: newRedisClient(t, redisAt(server.Addr))}
-	tryLock := func() bool { return testutil.Must(values.Lock(ctx, "b", time.Hour)) }
+	tryLock := func(owner string) bool { return testutil.Must(values.Lock(ctx, "b", owner, time.Hour)) }
 
-	if !tryLock() {
+	if !tryLock("first") {
 		t.Fatal("cannot take a free lock")
 	}
 	key := server.Client.Keys(ctx, "*:b").Val()[0]
 
 	// A failed attempt leaves a shorter expiry as it is.
 	server.Client.Expire(ctx, key, time.Minute)
-	if tryLock() {
+	if tryLock("second") {
 		t.Error("the lock was taken twice")
 	}
 	if left := server.Client.TTL(ctx, key).Val(); left > time.Minute {
@@ -242,7 +242,7 @@ func TestManipulatedLockStillExpires(t *testing.T) {
 
 	// A failed attempt restores an expiry that is missing: the hour of tryLock, less the time since then.
 	server.Client.Persist(ctx, key)
-	if tryLock() {
+	if tryLock("second") {
 		t.Error("a lock without an expiry was taken twice")
 	}
 	if left := server.Client.TTL(ctx, key).Val(); left <= 0 || left > time.Hour {
@@ -250,31 +250,33 @@ func TestManipulatedLockStillExpires(t *testing.T) {
 	}
 
 	// The manipulated lock can still be released.
-	if err := values.Unlock(ctx, "b"); err != nil {
+	if err := values.Unlock(ctx, "b", "first"); err != nil {
 		t.Error(err)
 	}
-	if !tryLock() {
+	if !tryLock("second") {
 		t.Error("cannot take the lock after Unlock")
 	}
 }
 
-func TestOnlyAHeldLockIsExtended(t *testing.T) {
+// A node that was frozen must neither keep nor release the lock that another one has taken meanwhile.
+func TestOnlyItsOwnerExtendsOrReleasesALock(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
 	ctx := t.Context()
 	values := redisclient.Values{Client: newRedisClient(t, redisAt(server.Addr))}
-
-	if err := values.Extend(ctx, "b", time.Hour); err != nil {
-		t.Fatal(err)
-	}
-	if !testutil.Must(values.Lock(ctx, "b", time.Minute)) {
-		t.Fatal("Extend has taken a free lock")
-	}
-
-	if err := values.Extend(ctx, "b", time.Hour); err != nil {
-		t.Fatal(err)
-	}
+	testutil.Must(values.Lock(ctx, "b", "owner", time.Minute))
 	key := server.Client.Keys(ctx, "*:b").Val()[0]
+
+	if err := values.Unlock(ctx, "b", "other"); err != nil {
+		t.Fatal(err)
+	}
+	if testutil.Must(values.Lock(ctx, "b", "other", time.Hour)) {
+		t.Error("somebody else has released and taken the lock")
+	}
+
+	if !testutil.Must(values.Lock(ctx, "b", "owner", time.Hour)) {
+		t.Error("the owner cannot extend the lock")
+	}
 	if left := server.Client.TTL(ctx, key).Val(); left <= time.Minute {
 		t.Errorf("the lock expires in %s, want an hour", left)
 	}

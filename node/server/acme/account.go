@@ -58,7 +58,7 @@ func (m *Manager) useAccountLocked(key secret.String, a *account) error {
 	if a != nil && len(a.Secret) > 0 {
 		accountSecret = secret.String(a.Secret)
 	}
-	client, err := newAuthority(m.options, m.tokens, accountSecret)
+	client, err := newAuthority(&m.options, m.tokens, accountSecret)
 	if err != nil {
 		return err
 	}

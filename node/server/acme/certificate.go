@@ -1,6 +1,7 @@
 package acme
 
 import (
+	"bytes"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -8,67 +9,97 @@ import (
 	"time"
 )
 
-// maxRemaining limits how early a certificate is renewed: never while it is valid for longer than this.
-const maxRemaining = 30 * 24 * time.Hour
-
 // maxClockSkew is how far ahead the NotBefore of a certificate can be. It covers a clock in the wrong time zone.
 const maxClockSkew = 24 * time.Hour
 
+// rankPrefix begins the last line of a stored certificate if its rank differs from its NotBefore. Readers of PEM skip
+// such text.
+const rankPrefix = "Rank: "
+
+// certificate is a certificate from the CA, with its private key.
+type certificate struct {
+	*tls.Certificate
+
+	// rank decides between two certificates for a domain: the later one wins. It is NotBefore, unless that is not after
+	// the rank of the predecessor. Some CAs give all certificates of a day the same NotBefore.
+	rank time.Time
+}
+
+// successor returns a new certificate with a rank that makes it replace old, which can be nil.
+func successor(old *certificate, ordered *tls.Certificate) *certificate {
+	c := &certificate{Certificate: ordered, rank: ordered.Leaf.NotBefore}
+	if !c.isNewerThan(old) {
+		c.rank = old.rank.Add(time.Second)
+	}
+	return c
+}
+
+// isNewerThan reports whether c was issued after other. A nil certificate is older than any other.
+func (c *certificate) isNewerThan(other *certificate) bool {
+	return c != nil && (other == nil || c.rank.After(other.rank))
+}
+
 // checkUsable returns an error if a node must not serve the certificate for the domain. A certificate from the future
 // would stay for good, because no renewal is newer.
-func checkUsable(certificate *tls.Certificate, domain string) error {
-	leaf := certificate.Leaf
-	if time.Until(leaf.NotBefore) > maxClockSkew {
-		notBefore := leaf.NotBefore.Format(time.RFC3339)
+func (c *certificate) checkUsable(domain string) error {
+	if time.Until(c.Leaf.NotBefore) > maxClockSkew {
+		notBefore := c.Leaf.NotBefore.Format(time.RFC3339)
 		return fmt.Errorf("the certificate is not valid before %s; check the clock of the node", notBefore)
 	}
-	return leaf.VerifyHostname(domain)
+	return c.Leaf.VerifyHostname(domain)
 }
 
-// isDue reports whether it is time to order a certificate. That is the case if there is none, or if it expires within a
-// third of its lifetime or within maxRemaining, whichever is shorter.
-func isDue(certificate *tls.Certificate) bool {
-	if certificate == nil {
-		return true
+// serial returns the serial number in hexadecimal, or "" if c is nil.
+func (c *certificate) serial() string {
+	if c == nil {
+		return ""
 	}
-
-	leaf := certificate.Leaf
-	lifetime := leaf.NotAfter.Sub(leaf.NotBefore)
-	return time.Until(leaf.NotAfter) < min(lifetime/3, maxRemaining)
+	return c.Leaf.SerialNumber.Text(16)
 }
 
-// isNewer reports whether a was issued after b. A nil certificate is older than any other.
-func isNewer(a, b *tls.Certificate) bool {
-	return a != nil && (b == nil || a.Leaf.NotBefore.After(b.Leaf.NotBefore))
-}
-
-// expiry returns when a certificate expires, or the zero time if it is nil.
-func expiry(certificate *tls.Certificate) time.Time {
-	if certificate == nil {
+// expiry returns when the certificate expires, or the zero time if c is nil.
+func (c *certificate) expiry() time.Time {
+	if c == nil {
 		return time.Time{}
 	}
-	return certificate.Leaf.NotAfter
+	return c.Leaf.NotAfter
 }
 
-// encode returns the private key and the chain in PEM.
-func encode(certificate *tls.Certificate) ([]byte, error) {
-	key, err := x509.MarshalPKCS8PrivateKey(certificate.PrivateKey)
+func (c *certificate) lifetime() time.Duration { return c.Leaf.NotAfter.Sub(c.Leaf.NotBefore) }
+
+// encode returns the private key and the chain in PEM, and the rank.
+func (c *certificate) encode() ([]byte, error) {
+	key, err := x509.MarshalPKCS8PrivateKey(c.PrivateKey)
 	if err != nil {
 		return nil, err
 	}
 
-	out := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})
-	for _, der := range certificate.Certificate {
+	out := encodeKey(key)
+	for _, der := range c.Certificate.Certificate {
 		out = append(out, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})...)
+	}
+	if !c.rank.Equal(c.Leaf.NotBefore) {
+		out = fmt.Appendln(out, rankPrefix+c.rank.UTC().Format(time.RFC3339))
 	}
 	return out, nil
 }
 
-// decode is the inverse of encode. It returns nil for invalid input.
-func decode(text []byte) *tls.Certificate {
-	certificate, err := tls.X509KeyPair(text, text)
+// encodeKey returns a key in PKCS #8 as PEM.
+func encodeKey(der []byte) []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
+}
+
+// decode is the inverse of [certificate.encode]. It returns nil for invalid input.
+func decode(text []byte) *certificate {
+	pair, err := tls.X509KeyPair(text, text)
 	if err != nil {
 		return nil
 	}
-	return &certificate
+	c := &certificate{Certificate: &pair, rank: pair.Leaf.NotBefore}
+
+	_, line, _ := bytes.Cut(text, []byte("\n"+rankPrefix))
+	if rank, err := time.Parse(time.RFC3339, string(bytes.TrimSpace(line))); err == nil {
+		c.rank = rank
+	}
+	return c
 }

@@ -26,7 +26,7 @@ var errNoResponse = errors.New("the file system does not respond")
 // are in memory.
 type Directory struct {
 	path  string
-	locks sync.Map // maps the name of a lock to the time.Time at which it expires
+	locks sync.Map // maps the name of a lock to its owner
 	calls sync.Map // maps the name of a value to the context.Context of the call that is accessing its file
 }
 
@@ -132,33 +132,15 @@ func (d *Directory) write(name string, value []byte) error {
 	return os.Rename(temp.Name(), d.file(name))
 }
 
-// Lock implements [Locks] for the goroutines of one node.
-func (d *Directory) Lock(_ context.Context, name string, duration time.Duration) (bool, error) {
-	expiry := time.Now().Add(duration)
-
-	oldExpiry, exists := d.locks.LoadOrStore(name, expiry)
-	if !exists {
-		return true, nil
-	}
-	if time.Now().Before(oldExpiry.(time.Time)) {
-		return false, nil
-	}
-
-	// The lock has expired. Take it over, unless another caller is faster.
-	return d.locks.CompareAndSwap(name, oldExpiry, expiry), nil
-}
-
-// Extend implements [Locks].
-func (d *Directory) Extend(_ context.Context, name string, duration time.Duration) error {
-	if oldExpiry, exists := d.locks.Load(name); exists {
-		d.locks.CompareAndSwap(name, oldExpiry, time.Now().Add(duration))
-	}
-	return nil
+// Lock implements [Locks] for the goroutines of one node. Its locks need not expire, because a crash frees them all.
+func (d *Directory) Lock(_ context.Context, name, owner string, _ time.Duration) (bool, error) {
+	holder, _ := d.locks.LoadOrStore(name, owner)
+	return holder == owner, nil
 }
 
 // Unlock implements [Locks].
-func (d *Directory) Unlock(_ context.Context, name string) error {
-	d.locks.Delete(name)
+func (d *Directory) Unlock(_ context.Context, name, owner string) error {
+	d.locks.CompareAndDelete(name, owner)
 	return nil
 }
 

@@ -58,32 +58,23 @@ func TestConcurrentWritersLeaveCompleteValues(t *testing.T) {
 	nodes.Wait()
 }
 
-func TestDirectoryLockExpires(t *testing.T) {
+func TestDirectoryLockHasOneOwner(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		const granted, refused = true, false
-		var directory Directory
-		lockForAMinute := func(when string, want bool) {
-			t.Helper()
-			if got, err := directory.Lock(t.Context(), "a", time.Minute); got != want || err != nil {
-				t.Errorf("%s: got %t and %v, want %t", when, got, err, want)
-			}
+	directory := NewDirectory(t.TempDir())
+	expectLock := func(owner string, want bool) {
+		t.Helper()
+		if got, err := directory.Lock(t.Context(), "a", owner, time.Minute); got != want || err != nil {
+			t.Errorf("%s: got the lock: %t, and the error %v, want %t", owner, got, err, want)
 		}
+	}
 
-		lockForAMinute("at first", granted)
-		lockForAMinute("while it is held", refused)
+	expectLock("first", true)
+	expectLock("first", true)
+	_ = directory.Unlock(t.Context(), "a", "second")
+	expectLock("second", false)
 
-		time.Sleep(time.Minute)
-		lockForAMinute("after its expiry", granted)
-		lockForAMinute("while it is held again", refused)
-
-		_ = directory.Extend(t.Context(), "a", time.Hour)
-		time.Sleep(time.Minute)
-		lockForAMinute("after Extend", refused)
-
-		_ = directory.Unlock(t.Context(), "a")
-		lockForAMinute("after Unlock", granted)
-	})
+	_ = directory.Unlock(t.Context(), "a", "first")
+	expectLock("second", true)
 }
 
 // Each blocked system call holds a goroutine and a thread.

@@ -27,7 +27,7 @@ func TestNodeStartsAndStopsWhileItsDirectoryHangs(t *testing.T) {
 
 	redis := newMemory()
 	certificate, _ := issue(domain, 1, time.Now())
-	text, _ := encode(certificate)
+	text, _ := successor(nil, certificate).encode()
 	if err := (&store{values: redis}).put(t.Context(), domain, text); err != nil {
 		t.Fatal(err)
 	}

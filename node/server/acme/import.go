@@ -25,7 +25,7 @@ func (m *Manager) readPlain(ctx context.Context, d *domainState) error {
 	if err != nil {
 		return err
 	}
-	if certificate := decode(text); certificate != nil && checkUsable(certificate, d.name) == nil {
+	if certificate := decode(text); certificate != nil && certificate.checkUsable(d.name) == nil {
 		d.plainCertificate.Store(certificate)
 	}
 

@@ -12,8 +12,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"golang.org/x/crypto/acme"
-
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
@@ -30,7 +28,7 @@ func writePlainFiles(t *testing.T, dir string, domains ...string) {
 	files := map[string][]byte{"account": []byte(plainSecret)}
 	for _, name := range domains {
 		certificate, _ := issue(name, plainSerial, time.Now())
-		files[name], _ = encode(certificate)
+		files[name], _ = successor(nil, certificate).encode()
 	}
 
 	for name, text := range files {
@@ -68,15 +66,13 @@ func (m *memory) setError(err error) {
 // expectAccount checks that a node uses the account that is derived from this secret.
 func expectAccount(t *testing.T, node *Manager, want secret.String) {
 	t.Helper()
-	wanted, err := newAuthority(Options{}, nil, want)
+	wanted, err := newAuthority(&Options{}, nil, want)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	gotKey, _ := acme.JWKThumbprint(node.authority.Load().client.Key.Public())
-	wantKey, _ := acme.JWKThumbprint(wanted.client.Key.Public())
-	if gotKey != wantKey {
-		t.Errorf("the node has the account %s, want %s from %q", gotKey, wantKey, string(want))
+	if got := node.authority.Load().thumbprint; got != wanted.thumbprint {
+		t.Errorf("the node has the account %s, want %s from %q", got, wanted.thumbprint, string(want))
 	}
 }
 

@@ -1,6 +1,7 @@
 package acme
 
 import (
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -38,8 +39,9 @@ type issuer struct {
 }
 
 // order takes 10 s, and issues a certificate whose serial number is the count of orders.
-func (i *issuer) order(_ context.Context, domain string, countAttempt func() error) (*tls.Certificate, error) {
-	if err := countAttempt(); err != nil {
+func (i *issuer) order(_ context.Context, request *orderRequest) (*tls.Certificate, error) {
+	domain := request.domain
+	if err := request.save(pendingOrder{}); err != nil {
 		return nil, err
 	}
 
@@ -122,15 +124,18 @@ func startNodes(t *testing.T, store *memory, authority *issuer) []*Manager {
 	return nodes
 }
 
-// startNode starts a manager as a node does. The function stop returns when it has stopped.
+// startNode starts a manager as a node does. Unless order is nil, it replaces the real client. The function stop
+// returns when the manager has stopped.
 func startNode(t *testing.T, options Options, order orderFunc) (node *Manager, stop func()) {
 	t.Helper()
-	options.Key = "key"
+	options.Key = cmp.Or(options.Key, "key")
 	node, err := New(options)
 	if err != nil {
 		t.Fatal(err)
 	}
-	node.order = order
+	if order != nil {
+		node.order = order
+	}
 	node.Load()
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -154,7 +159,7 @@ func expectSerial(t *testing.T, nodes []*Manager, want int64) {
 	}
 }
 
-// One node orders, and all have the certificate. It is renewed when a third of its lifetime remains.
+// One node orders, and all have the certificate. It is renewed when half of its short lifetime remains.
 func TestOneNodeRenewsTheCertificateForAll(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -167,7 +172,7 @@ func TestOneNodeRenewsTheCertificateForAll(t *testing.T) {
 			expectSerial(t, nodes, serial)
 
 			// A second before the renewal is due, nothing has changed.
-			due := nodes[0].Certificate(domain).Leaf.NotAfter.Add(-lifetime / 3)
+			due := nodes[0].Certificate(domain).Leaf.NotAfter.Add(-lifetime / 2)
 			time.Sleep(time.Until(due) - time.Second)
 			expectSerial(t, nodes, serial)
 
@@ -184,19 +189,20 @@ func TestNodesKeepTheirCertificateWhileTheAuthorityIsDown(t *testing.T) {
 		authority := &issuer{}
 		nodes := startNodes(t, newMemory(), authority)
 
-		// The outage begins just before the renewal is due, and lasts for three hours.
-		time.Sleep(lifetime * 2 / 3)
+		// The outage begins just before the renewal is due.
+		time.Sleep(lifetime / 2)
 		authority.setDown(true)
-		time.Sleep(3*time.Hour + time.Minute) // the certificate expires meanwhile, but stays in use
+		time.Sleep(95 * time.Minute) // the certificate expires after 90, but stays in use
 		expectSerial(t, nodes, 1)
 
+		// As the expiry nears, the pauses stay at 20 minutes instead of growing to hours.
 		failedOrders := authority.setDown(false)
-		if want := 4 + 7; failedOrders != want { // after 0, 1, 6 and 21 minutes, and then every 20 minutes
-			t.Errorf("got %d orders in 3 hours, want %d", failedOrders, want)
+		if want := 7; failedOrders != want { // after 0, 1, 6, 21, 41, 61 and 81 minutes
+			t.Errorf("got %d orders, want %d", failedOrders, want)
 		}
 
 		// One order succeeds. Its certificate has the number 1 again, because setDown has reset the count.
-		time.Sleep(maxPause + time.Minute)
+		time.Sleep(shortPause)
 		expectSerial(t, nodes, 1)
 		authority.expectOrders(t, 1)
 	})
@@ -283,7 +289,7 @@ func TestFailingDomainDoesNotDelayRenewals(t *testing.T) {
 		nodes := startNodes(t, newMemory(), &issuer{})
 		setDomains(nodes, domainWithoutDNS, domain)
 
-		time.Sleep(lifetime*2/3 + time.Minute)
+		time.Sleep(lifetime/2 + time.Minute)
 
 		expectSerial(t, nodes, 2)
 	})
@@ -307,7 +313,7 @@ func TestLockOfACrashedNodeDelaysTheFirstCertificateOnlyBriefly(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		shared := newMemory()
-		if _, err := (&store{locks: shared}).lock(t.Context(), domain, orderLockTime); err != nil {
+		if _, err := (&store{locks: shared}).newLock(domain, orderLockTime).hold(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 
@@ -322,7 +328,7 @@ func TestSlowOrderKeepsItsLock(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		shared := newMemory()
-		slow := func(context.Context, string, func() error) (*tls.Certificate, error) {
+		slow := func(context.Context, *orderRequest) (*tls.Certificate, error) {
 			time.Sleep(4 * time.Minute)
 			return issue(domain, 100, time.Now())
 		}

@@ -9,7 +9,10 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/mholt/acmez/v3/acme"
+
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 )
 
 const (
@@ -27,17 +30,17 @@ const (
 //
 // After selfCheckTime, it returns the error of the last probe. That error does not mean that the CA will fail too: a
 // node may be unable to reach its own public address, because of split DNS or a NAT without hairpinning.
-func (a *authority) selfCheck(ctx context.Context, domain, token string) error {
+func selfCheck(ctx context.Context, dial dns.DialFunc, domain string, challenge acme.Challenge) error {
 	ctx, cancel := context.WithTimeout(ctx, selfCheckTime)
 	defer cancel()
 
 	for {
 		probeCtx, cancelProbe := context.WithTimeout(ctx, probeTimeout)
 		var err error
-		if a.challengeType == overHTTP {
-			err = a.probeHTTP(probeCtx, domain, token)
+		if challenge.Type == acme.ChallengeTypeHTTP01 {
+			err = probeHTTP(probeCtx, dial, domain, challenge)
 		} else {
-			err = a.probeTLS(probeCtx, domain)
+			err = probeTLS(probeCtx, dial, domain)
 		}
 		cancelProbe()
 
@@ -47,23 +50,35 @@ func (a *authority) selfCheck(ctx context.Context, domain, token string) error {
 	}
 }
 
-// probeHTTP sends an http-01 challenge to the domain, and checks the response. It follows no redirect.
-func (a *authority) probeHTTP(ctx context.Context, domain, token string) error {
+// probeHTTP sends an http-01 challenge to the domain, and checks the response. Like the CA, it follows a redirect to
+// HTTPS and accepts any certificate there. It follows no other redirect, because the domain may still be a stranger's.
+func probeHTTP(ctx context.Context, dial dns.DialFunc, domain string, challenge acme.Challenge) error {
 	const maxHeaderBytes = 64 << 10
 
-	want, err := a.client.HTTP01ChallengeResponse(token)
-	if err != nil {
-		return err
-	}
-	url := "http://" + domain + a.client.HTTP01ChallengePath(token)
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	want := challenge.KeyAuthorization
+	path := challenge.HTTP01ResourcePath()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+domain+path, nil)
 	if err != nil {
 		return err
 	}
 
-	transport := &http.Transport{DialContext: a.dial, DisableKeepAlives: true, MaxResponseHeaderBytes: maxHeaderBytes}
+	transport := &http.Transport{
+		DialContext:            dial,
+		TLSClientConfig:        &tls.Config{InsecureSkipVerify: true}, //nolint:gosec // there may be no certificate yet
+		DisableKeepAlives:      true,
+		MaxResponseHeaderBytes: maxHeaderBytes,
+	}
 	defer transport.CloseIdleConnections() // also cancels a dial in progress
-	resp, err := transport.RoundTrip(req)
+
+	followToHTTPS := func(next *http.Request, previous []*http.Request) error {
+		target := next.URL.String()
+		isSameOverHTTPS := target == "https://"+domain+path || target == "https://"+domain+":443"+path
+		if !isSameOverHTTPS || len(previous) > 1 {
+			return http.ErrUseLastResponse
+		}
+		return nil
+	}
+	resp, err := (&http.Client{Transport: transport, CheckRedirect: followToHTTPS}).Do(req)
 	if err != nil {
 		return err
 	}
@@ -80,8 +95,8 @@ func (a *authority) probeHTTP(ctx context.Context, domain, token string) error {
 }
 
 // probeTLS sends a tls-alpn-01 challenge to the domain. A node completes such a handshake only if it has the token.
-func (a *authority) probeTLS(ctx context.Context, domain string) error {
-	conn, err := a.dial(ctx, "tcp", net.JoinHostPort(domain, "443"))
+func probeTLS(ctx context.Context, dial dns.DialFunc, domain string) error {
+	conn, err := dial(ctx, "tcp", net.JoinHostPort(domain, "443"))
 	if err != nil {
 		return err
 	}

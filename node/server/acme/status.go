@@ -13,6 +13,9 @@ type Status struct {
 	// NotBefore is the start of validity of the certificate that Expires describes.
 	NotBefore time.Time `json:"not_before,omitzero"`
 
+	// Serial is the serial number of a certificate from ACME, in hexadecimal.
+	Serial string `json:"serial,omitempty"`
+
 	// Failure says why this node cannot use the store, or else why the latest order has failed, on whichever node. It
 	// is empty if no certificate is due.
 	Failure string `json:"failure,omitempty"`
@@ -26,22 +29,30 @@ type Status struct {
 func (m *Manager) Statuses() []Status {
 	var all []Status
 	for _, d := range m.allDomains() {
-		certificate := d.served()
-		status := Status{Domain: d.name, Expires: expiry(certificate)}
-		status.StorageFailure = d.diskFailure.text()
-
-		record := d.attempts.Load()
-		failure := cmp.Or(d.storeFailure.text(), record.Failure)
-		if failure != "" && isDue(certificate) {
-			status.Failure = failure
-			status.NextAttempt = record.Next.UTC()
-			if record.isPauseOver() {
-				status.NextAttempt = time.Now().Add(d.checkInterval()).UTC()
-			}
-		}
-		all = append(all, status)
+		all = append(all, m.status(d))
 	}
 	return all
+}
+
+func (m *Manager) status(d *domainState) Status {
+	c := d.servedWithRank()
+	status := Status{
+		Domain:         d.name,
+		Expires:        c.expiry(),
+		Serial:         c.serial(),
+		StorageFailure: d.diskFailure.text(),
+	}
+
+	record := d.attempts.Load()
+	failure := cmp.Or(d.storeFailure.text(), record.Failure)
+	if failure != "" && d.isDue(c) {
+		status.Failure = failure
+		status.NextAttempt = record.Next.UTC()
+		if record.isPauseOver() {
+			status.NextAttempt = time.Now().Add(m.checkInterval(d)).UTC()
+		}
+	}
+	return status
 }
 
 // lastFailure holds the result of an operation that is repeated. It is safe for concurrent use.

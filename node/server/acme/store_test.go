@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -20,11 +21,16 @@ import (
 type memory struct {
 	mu     sync.Mutex
 	values map[string][]byte
-	locks  map[string]time.Time // expiry times
-	err    error                // of Get
+	locks  map[string]heldLock
+	err    error // of Get
 }
 
-func newMemory() *memory { return &memory{values: map[string][]byte{}, locks: map[string]time.Time{}} }
+type heldLock struct {
+	owner  string
+	expiry time.Time
+}
+
+func newMemory() *memory { return &memory{values: map[string][]byte{}, locks: map[string]heldLock{}} }
 
 func (m *memory) Get(_ context.Context, name string) ([]byte, error) {
 	m.mu.Lock()
@@ -44,36 +50,30 @@ func (m *memory) Put(ctx context.Context, name string, value []byte) error {
 	return nil
 }
 
-// flush deletes all values, as a Redis without persistence does when it restarts.
+// flush deletes all values and locks, as a Redis without persistence does when it restarts.
 func (m *memory) flush() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	clear(m.values)
+	clear(m.locks)
 }
 
-func (m *memory) Lock(_ context.Context, name string, d time.Duration) (bool, error) {
+func (m *memory) Lock(_ context.Context, name, owner string, d time.Duration) (bool, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if time.Now().Before(m.locks[name]) {
+	if held := m.locks[name]; held.owner != owner && time.Now().Before(held.expiry) {
 		return false, nil
 	}
-	m.locks[name] = time.Now().Add(d)
+	m.locks[name] = heldLock{owner: owner, expiry: time.Now().Add(d)}
 	return true, nil
 }
 
-func (m *memory) Extend(_ context.Context, name string, d time.Duration) error {
+func (m *memory) Unlock(_ context.Context, name, owner string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if time.Now().Before(m.locks[name]) {
-		m.locks[name] = time.Now().Add(d)
+	if m.locks[name].owner == owner {
+		delete(m.locks, name)
 	}
-	return nil
-}
-
-func (m *memory) Unlock(_ context.Context, name string) error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	delete(m.locks, name)
 	return nil
 }
 
@@ -84,7 +84,7 @@ func TestNamesInTheStore(t *testing.T) {
 	shared := newMemory()
 	certificates := &store{values: shared, locks: shared, authority: "https://ca.example/directory"}
 
-	if _, err := certificates.lock(t.Context(), "a.example", time.Minute); err != nil {
+	if _, err := certificates.newLock("a.example", time.Minute).hold(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"a.example", attemptsName("a.example"), tokensName} {
@@ -112,11 +112,11 @@ type fullRedis struct {
 	isFull atomic.Bool
 }
 
-func (r *fullRedis) Lock(ctx context.Context, name string, d time.Duration) (bool, error) {
+func (r *fullRedis) Lock(ctx context.Context, name, owner string, d time.Duration) (bool, error) {
 	if r.isFull.Load() {
 		return false, errors.New("OOM command not allowed")
 	}
-	return r.memory.Lock(ctx, name, d)
+	return r.memory.Lock(ctx, name, owner, d)
 }
 
 // Otherwise, the certificate would expire without a warning.
@@ -130,7 +130,7 @@ func TestStoreFailureIsReportedWhileACertificateIsDue(t *testing.T) {
 		time.Sleep(time.Minute)
 
 		redis.isFull.Store(true)
-		time.Sleep(lifetime * 2 / 3)
+		time.Sleep(lifetime / 2)
 		if got := node.Statuses()[0]; !strings.Contains(got.Failure, "OOM") || !got.NextAttempt.After(time.Now()) {
 			t.Errorf("got %+v, want the error of Redis, and a next attempt", got)
 		}
@@ -147,4 +147,29 @@ func TestStoreFailureIsReportedWhileACertificateIsDue(t *testing.T) {
 			t.Errorf("got the error %d times in the log, want it once", got)
 		}
 	})
+}
+
+// Later releases must read what this one stores.
+func TestStoredRankAndOrderStayReadable(t *testing.T) {
+	t.Parallel()
+	issued, _ := issue(domain, 1, time.Unix(0, 0))
+	text, _ := successor(nil, issued).encode()
+
+	ranked := decode(append(text, "Rank: 1970-01-01T00:00:01Z\n"...))
+	record := decodeAttempts([]byte(`{"version": 3, "replaces": "1", "order": {
+		"url": "https://ca.example/order/1", "key": "a2V5", "created": "2030-01-01T00:00:00Z", "validated": true
+	}}`))
+
+	if !ranked.isNewerThan(decode(text)) {
+		t.Errorf("got the rank %v, want a second after NotBefore", ranked.rank)
+	}
+	want := attempts{Version: 3, Replaces: "1", Order: &pendingOrder{
+		URL:         "https://ca.example/order/1",
+		Key:         []byte("key"),
+		Created:     time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC),
+		IsValidated: true,
+	}}
+	if !reflect.DeepEqual(record, want) {
+		t.Errorf("got %+v with the order %+v, want %+v", record, record.Order, want.Order)
+	}
 }

@@ -3,7 +3,6 @@ package acme
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"encoding/json"
 	"time"
 )
@@ -77,22 +76,22 @@ func (m *Manager) syncCertificate(ctx context.Context, s *store, d *domainState)
 		return err
 	}
 	stored := decode(text)
-	if stored != nil && checkUsable(stored, d.name) != nil {
+	if stored != nil && stored.checkUsable(d.name) != nil {
 		stored = nil
 	}
 	own := d.certificate.Load()
 
 	// An expired certificate is from before the node kept its own in the directory, so it must not prevent the import.
-	isExpired := stored != nil && time.Now().After(expiry(stored))
-	if own == nil && isExpired && isNewer(d.plainCertificate.Load(), stored) {
+	isExpired := stored != nil && time.Now().After(stored.expiry())
+	if own == nil && isExpired && d.plainCertificate.Load().isNewerThan(stored) {
 		stored = nil
 	}
 
 	switch {
-	case isNewer(stored, own):
+	case stored.isNewerThan(own):
 		m.install(d, stored)
-	case isNewer(own, stored):
-		text, err := encode(own)
+	case own.isNewerThan(stored):
+		text, err := own.encode()
 		if err != nil {
 			return err
 		}
@@ -123,7 +122,7 @@ func syncAttempts(ctx context.Context, s *store, d *domainState) error {
 }
 
 // install makes this node serve the certificate for the domain.
-func (m *Manager) install(d *domainState, certificate *tls.Certificate) {
-	d.certificate.Store(certificate)
-	m.options.Log.Info().Str("domain", d.name).Time("expires", expiry(certificate)).Msg("certificate loaded")
+func (m *Manager) install(d *domainState, c *certificate) {
+	d.certificate.Store(c)
+	m.options.Log.Info().Str("domain", d.name).Time("expires", c.expiry()).Msg("certificate loaded")
 }

@@ -250,7 +250,7 @@ func TestOnlyAUsableCertificateIsTakenFromTheStore(t *testing.T) {
 				time.Sleep(time.Minute + time.Second) // between two checks
 
 				certificate, _ := issue(test.domain, 100, time.Now().Add(test.validIn))
-				text, _ := encode(certificate)
+				text, _ := successor(nil, certificate).encode()
 				if err := nodes[0].store.put(t.Context(), domain, text); err != nil {
 					t.Fatal(err)
 				}

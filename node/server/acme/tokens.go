@@ -3,12 +3,9 @@ package acme
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"maps"
 	"sync"
 	"time"
-
-	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
 
 const (
@@ -19,11 +16,12 @@ const (
 
 	// readPause is the pause before each read for a challenge. So a node makes at most ten of them a second.
 	readPause = 100 * time.Millisecond
+	// readTimeout is how long a challenge waits for a read. It may be meant for an upstream, which must get it in time
+	// even if Redis hangs.
+	readTimeout = 3 * time.Second
 
 	// writeLockTime is when the lock expires if its node has crashed. It covers one read and one write.
 	writeLockTime = 2 * storeTimeout
-	// writeLockPause is the time between two attempts to get the lock.
-	writeLockPause = 50 * time.Millisecond
 )
 
 // tokens shares the tokens of challenges between the nodes. It is safe for concurrent use.
@@ -34,8 +32,8 @@ const (
 // take all connections to Redis, and the node would fall back to local limits.
 type tokens struct {
 	store   *store
-	writing chan struct{} // holds a value during put, so that only one order of a node competes for the lock
-	reading chan struct{} // holds a value during a read and its pause
+	writing semaphore // of 1, so that only one order of a node competes for the lock
+	reading semaphore // of 1; held during a read and its pause
 
 	mu       sync.Mutex
 	nextRead *sharedRead // has not begun yet; nil if no challenge waits for one
@@ -43,8 +41,10 @@ type tokens struct {
 
 // storedToken is the token of a domain's latest challenge.
 type storedToken struct {
-	Token    string    `json:"token"`
-	StoredAt time.Time `json:"stored_at"`
+	Token string `json:"token"`
+	// Thumbprint identifies the account of the order. If it is empty, the order has the account of the reader.
+	Thumbprint string    `json:"thumbprint"`
+	StoredAt   time.Time `json:"stored_at"`
 }
 
 // sharedRead is one read of the tokens.
@@ -55,26 +55,30 @@ type sharedRead struct {
 }
 
 func newTokens(s *store) *tokens {
-	return &tokens{store: s, writing: make(chan struct{}, 1), reading: make(chan struct{}, 1)}
+	return &tokens{store: s, writing: make(semaphore, 1), reading: make(semaphore, 1)}
 }
 
 // put lets all nodes answer a challenge for the domain.
-func (t *tokens) put(ctx context.Context, domain, token string) error {
-	t.writing <- struct{}{}
-	defer func() { <-t.writing }()
-
-	// Other nodes can order certificates for other domains at the same time.
-	if err := t.waitForLock(ctx); err != nil {
+func (t *tokens) put(ctx context.Context, domain string, token storedToken) error {
+	if err := t.writing.acquire(ctx); err != nil {
 		return err
 	}
-	defer t.store.unlock(tokensName)
+	defer t.writing.release()
+
+	// Other nodes can order certificates for other domains at the same time.
+	lock := t.store.newLock(tokensName, writeLockTime)
+	if err := lock.wait(ctx); err != nil {
+		return err
+	}
+	defer lock.release()
 
 	byDomain, err := t.load(ctx)
 	if err != nil {
 		return err
 	}
 	maps.DeleteFunc(byDomain, func(_ string, old storedToken) bool { return time.Since(old.StoredAt) > tokenTime })
-	byDomain[domain] = storedToken{Token: token, StoredAt: time.Now()}
+	token.StoredAt = time.Now()
+	byDomain[domain] = token
 
 	text, err := json.Marshal(byDomain)
 	if err != nil {
@@ -83,49 +87,34 @@ func (t *tokens) put(ctx context.Context, domain, token string) error {
 	return t.store.put(ctx, tokensName, text)
 }
 
-// waitForLock takes the lock of the tokens.
-func (t *tokens) waitForLock(ctx context.Context) error {
-	for {
-		hasLock, err := t.store.lock(ctx, tokensName, writeLockTime)
-		if hasLock || err != nil {
-			return err
-		}
-		if !deadline.Sleep(ctx, writeLockPause) {
-			return fmt.Errorf("cannot lock the certificate store: %w", ctx.Err())
-		}
-	}
-}
-
-// get returns the token of the latest challenge for a domain. It waits for the next read, because one that has already
-// begun can miss a token that was stored meanwhile.
-func (t *tokens) get(ctx context.Context, domain string) (string, error) {
+// get returns the token of the latest challenge of each domain. The caller must not change the map. It waits for the
+// next read, because one that has already begun can miss a token that was stored meanwhile.
+func (t *tokens) get(ctx context.Context) (map[string]storedToken, error) {
 	t.mu.Lock()
-	isFirst := t.nextRead == nil
-	if isFirst {
+	if t.nextRead == nil {
 		t.nextRead = &sharedRead{done: make(chan struct{})}
+		go t.runRead(t.nextRead)
 	}
 	read := t.nextRead
 	t.mu.Unlock()
 
-	if isFirst {
-		t.runRead(context.WithoutCancel(ctx), read) // the others need it even if this client leaves
-	}
-	<-read.done
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
 
-	if read.err != nil {
-		return "", read.err
+	select {
+	case <-read.done:
+		return read.byDomain, read.err
+	case <-ctx.Done():
+		return nil, ctx.Err()
 	}
-	stored, isExpected := read.byDomain[domain]
-	if !isExpected {
-		return "", fmt.Errorf("no challenge is expected for %q", domain)
-	}
-	return stored.Token, nil
 }
 
 // runRead waits for the previous read and for readPause, and then reads the tokens.
-func (t *tokens) runRead(ctx context.Context, read *sharedRead) {
-	t.reading <- struct{}{}
-	defer func() { <-t.reading }()
+func (t *tokens) runRead(read *sharedRead) {
+	ctx := context.Background() // the other challenges need the read even if the first client leaves
+
+	_ = t.reading.acquire(ctx) // cannot fail
+	defer t.reading.release()
 	time.Sleep(readPause)
 
 	t.mu.Lock()
@@ -138,7 +127,7 @@ func (t *tokens) runRead(ctx context.Context, read *sharedRead) {
 
 // load returns the tokens in the store, by domain. A value that is missing or damaged has none, and put replaces it.
 func (t *tokens) load(ctx context.Context) (map[string]storedToken, error) {
-	text, err := t.store.get(ctx, tokensName)
+	text, err := t.store.peek(ctx, tokensName)
 	if err != nil {
 		return nil, err
 	}

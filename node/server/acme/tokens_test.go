@@ -1,6 +1,7 @@
 package acme
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"sync"
@@ -8,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 )
 
 // distant is a store whose replies take a millisecond. It counts the reads.
@@ -29,14 +32,15 @@ func (d *distant) newNode() *tokens { return newTokens(&store{values: d, locks: 
 
 func mustPut(t *testing.T, node *tokens, domain, token string) {
 	t.Helper()
-	if err := node.put(t.Context(), domain, token); err != nil {
+	if err := node.put(t.Context(), domain, storedToken{Token: token}); err != nil {
 		t.Error(err)
 	}
 }
 
 func expectToken(t *testing.T, node *tokens, domain, want string) {
 	t.Helper()
-	if got, err := node.get(t.Context(), domain); got != want {
+	byDomain, err := node.get(t.Context())
+	if got := byDomain[domain].Token; got != want {
 		t.Errorf("%s: got the token %q and the error %v, want %q", domain, got, err, want)
 	}
 }
@@ -128,4 +132,38 @@ func TestDamagedTokensAreReplaced(t *testing.T) {
 			expectToken(t, node, domain, "one")
 		})
 	}
+}
+
+// During a rotation, the nodes encrypt with different keys. If a reader encrypted the tokens again, it could overwrite
+// one that another node has just added.
+func TestChallengeWritesNothingDuringAKeyRotation(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		shared := newMemory()
+		writer := &store{values: sealed.Store{Values: shared, Keyring: newKeyring(t, "old", "new")}, locks: shared}
+		reader := &store{values: sealed.Store{Values: shared, Keyring: newKeyring(t, "new", "old")}}
+		mustPut(t, newTokens(writer), domain, "one")
+		before := shared.values[writer.fullName(tokensName)]
+
+		expectToken(t, newTokens(reader), domain, "one")
+
+		if !bytes.Equal(shared.values[writer.fullName(tokensName)], before) {
+			t.Error("the reader has written the tokens")
+		}
+	})
+}
+
+// The request may be a challenge for an upstream, and Let's Encrypt waits for ten seconds.
+func TestChallengeWaitsOnlyBrieflyForARedisThatHangs(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+
+		expectToken(t, newTokens(&store{values: hanging{newMemory()}}), domain, "")
+
+		if got := time.Since(start); got != 3*time.Second {
+			t.Errorf("the challenge has waited for %v, want 3s", got)
+		}
+		time.Sleep(storeTimeout) // the read ends
+	})
 }

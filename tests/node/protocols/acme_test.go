@@ -33,10 +33,10 @@ import (
 
 const (
 	domain = "api.example.com"
-	serial = 7 // of its certificate
+	serial = 7 // of its first certificate
 )
 
-// acmeServer issues one certificate (RFC 8555). It checks the challenge, but no signatures. The tests in
+// acmeServer issues certificates (RFC 8555). It checks the challenge, but no signatures. The tests in
 // tests/system/interop/protocols use a real certificate authority.
 type acmeServer struct {
 	*httptest.Server
@@ -45,6 +45,7 @@ type acmeServer struct {
 	check  func() error    // sends the challenge
 	passed atomic.Bool
 	issued atomic.Pointer[[]byte]
+	count  atomic.Int64 // of the certificates
 }
 
 // startACMEServer starts a certificate authority. It issues its certificate if check, the challenge, succeeds.
@@ -73,6 +74,10 @@ func (s *acmeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Replay-Nonce", "nonce")
 	respond := func(status int, format string, args ...any) {
 		w.Header().Set("Location", s.URL+r.URL.Path)
+		w.Header().Set("Content-Type", "application/json")
+		if status >= http.StatusBadRequest {
+			w.Header().Set("Content-Type", "application/problem+json")
+		}
 		w.WriteHeader(status)
 		fmt.Fprintf(w, strings.ReplaceAll(format, "URL", s.URL), args...)
 	}
@@ -117,6 +122,7 @@ func (s *acmeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		respond(200, order, "valid")
 	case "/certificate":
+		w.Header().Set("Content-Type", "application/pem-certificate-chain")
 		_ = pem.Encode(w, &pem.Block{Type: "CERTIFICATE", Bytes: *s.issued.Load()})
 	}
 }
@@ -137,7 +143,7 @@ func (s *acmeServer) issue(payload []byte) error {
 	}
 
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(serial),
+		SerialNumber: big.NewInt(serial + s.count.Add(1) - 1),
 		DNSNames:     csr.DNSNames,
 		NotBefore:    time.Now(),
 		NotAfter:     time.Now().Add(24 * time.Hour),
@@ -189,7 +195,12 @@ func TestACMEWithHTTPChallenge(t *testing.T) {
 	}{
 		{method: "GET", path: "/x?y=z", wantStatus: 308, wantLocation: "https://" + domain + "/x?y=z"},
 		{method: "POST", path: "/x", wantStatus: 308, wantLocation: "https://" + domain + "/x"},
-		{method: "GET", path: "/.well-known/acme-challenge/another", wantStatus: 404},
+		{
+			method:       "GET",
+			path:         "/.well-known/acme-challenge/another",
+			wantStatus:   308,
+			wantLocation: "https://" + domain + "/.well-known/acme-challenge/another",
+		},
 	}
 	for _, test := range tests {
 		t.Run(testutil.CaseName(test.method, test.path), func(t *testing.T) {
@@ -257,12 +268,12 @@ func TestFloodOfChallengesCostsFewRedisCalls(t *testing.T) {
 	start := time.Now()
 	before := countGets()
 
-	// A made-up name gets the redirect, as does any other request for it.
+	// A made-up token gets the redirect, as does any other request.
 	var clients sync.WaitGroup
 	for i := range 100 {
 		name := fmt.Sprint(i, ".example.com")
 		clients.Go(func() {
-			req := testutil.Must(http.NewRequest("GET", "http://"+httpAddr+"/.well-known/acme-challenge/one", nil))
+			req := testutil.Must(http.NewRequest("GET", "http://"+httpAddr+"/.well-known/acme-challenge/two", nil))
 			req.Host = name
 			resp, err := testutil.Client.Transport.RoundTrip(req)
 			if err != nil || resp.Body.Close() != nil || resp.StatusCode != http.StatusPermanentRedirect {

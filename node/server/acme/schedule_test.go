@@ -5,9 +5,6 @@ import (
 	"crypto/tls"
 	"encoding/json"
 	"errors"
-	"fmt"
-	"net"
-	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -23,7 +20,7 @@ func expectSchedule(t *testing.T, times []time.Time) {
 	for _, at := range times {
 		got = append(got, int(at.Sub(times[0]).Minutes()))
 	}
-	if want := []int{0, 1, 6, 21, 41, 61, 81}; !slices.Equal(got, want) {
+	if want := []int{0, 1, 6, 21, 41, 61}; !slices.Equal(got, want) {
 		t.Errorf("got attempts after %v minutes, want %v", got, want)
 	}
 }
@@ -37,6 +34,27 @@ func TestNodesShareOneScheduleOfAttempts(t *testing.T) {
 		time.Sleep(90 * time.Minute)
 
 		expectSchedule(t, authority.failureTimes())
+	})
+}
+
+// Let's Encrypt pauses a domain after 1,152 failed validations, and forgives one a day.
+func TestPausesGrowToADay(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		authority := &issuer{}
+		shared := newMemory()
+		startNode(t, Options{Domains: []string{domainWithoutDNS}, Values: shared, Locks: shared}, authority.order)
+
+		time.Sleep(81 * time.Hour)
+
+		times := authority.failureTimes()
+		var got []int
+		for i := 6; i < len(times); i++ { // after the attempts of the first hour
+			got = append(got, int(times[i].Sub(times[i-1]).Hours()))
+		}
+		if want := []int{1, 2, 4, 8, 16, 24, 24}; !slices.Equal(got, want) {
+			t.Errorf("got pauses of %v hours, want %v", got, want)
+		}
 	})
 }
 
@@ -63,8 +81,8 @@ func TestInterruptedAttemptsCountAfterARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		shared := newMemory()
 		var attempts []time.Time
-		neverEnds := func(ctx context.Context, _ string, countAttempt func() error) (*tls.Certificate, error) {
-			if err := countAttempt(); err != nil {
+		neverEnds := func(ctx context.Context, request *orderRequest) (*tls.Certificate, error) {
+			if err := request.save(pendingOrder{}); err != nil {
 				return nil, err
 			}
 			attempts = append(attempts, time.Now())
@@ -114,7 +132,7 @@ func TestUselessCertificateIsOrderedAgainOnlyAfterDays(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				shared := newMemory()
 				orders := 0
-				order := func(context.Context, string, func() error) (*tls.Certificate, error) {
+				order := func(context.Context, *orderRequest) (*tls.Certificate, error) {
 					orders++
 					return issue(test.domain, 1, time.Now().Add(test.validIn))
 				}
@@ -150,7 +168,7 @@ func TestNodeWithAWrongClockDelaysOthersOnlyByOnePause(t *testing.T) {
 		}
 
 		nodes := startNodes(t, shared, &issuer{})
-		time.Sleep(maxPause + time.Minute)
+		time.Sleep(shortPause + time.Minute)
 
 		expectSerial(t, nodes, 1)
 	})
@@ -160,7 +178,7 @@ func TestFailureIsPrintableAndBounded(t *testing.T) {
 	t.Parallel()
 	fromCA := errors.New("first line\n\tsecond line \x1b[2J" + strings.Repeat("x", 1<<20))
 
-	got := attempts{}.failed(fromCA, 0).Failure
+	got := describe(fromCA)
 
 	if want := "first line second line \uFFFD[2Jxxx"; !strings.HasPrefix(got, want) || len(got) > 2100 {
 		t.Errorf("got %d bytes that begin with %.50q, want about 2 kB that begin with %q", len(got), got, want)
@@ -203,7 +221,7 @@ func TestSuccessResetsTheSchedule(t *testing.T) {
 		time.Sleep(12 * time.Minute)
 
 		authority.setDown(true)
-		time.Sleep(lifetime*2/3 + 2*time.Minute)
+		time.Sleep(lifetime/2 + 2*time.Minute)
 
 		authority.expectOrders(t, 2) // the renewal, and another attempt a minute later
 	})
@@ -223,7 +241,7 @@ func TestScheduleIsCheckedAgainUnderTheLock(t *testing.T) {
 		startNodes(t, shared, authority)
 		time.Sleep(30 * time.Second)
 
-		if err := late.renew(t.Context(), late.byName[domain]); err != nil {
+		if err := late.attemptWithLock(t.Context(), late.byName[domain]); err != nil {
 			t.Fatal(err)
 		}
 
@@ -239,7 +257,7 @@ func TestFailureIsNotReportedOnceThereIsACertificate(t *testing.T) {
 		time.Sleep(30 * time.Second)
 
 		certificate, _ := issue(domain, 1, time.Now())
-		text, _ := encode(certificate)
+		text, _ := successor(nil, certificate).encode()
 		if err := node.store.put(t.Context(), domain, text); err != nil {
 			t.Fatal(err)
 		}
@@ -267,108 +285,6 @@ func TestOldFailuresDoNotLengthenThePauses(t *testing.T) {
 
 		expectSchedule(t, authority.failureTimes())
 	})
-}
-
-func TestNextAttemptFollowsRetryAfter(t *testing.T) {
-	t.Parallel()
-	tests := []struct {
-		name       string
-		retryAfter string
-		wantPause  time.Duration
-	}{
-		{"missing", "", time.Minute},
-		{"shorter than the schedule", "5", time.Minute},
-		{"three hours", "10800", 3 * time.Hour},
-		{"a year", "31536000", 48 * time.Hour},
-	}
-	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				client := newTestAuthority(t, nil, func(w http.ResponseWriter, _ *http.Request) {
-					w.Header().Set("Retry-After", test.retryAfter)
-					w.WriteHeader(http.StatusTooManyRequests)
-					fmt.Fprint(w, `{"type": "urn:ietf:params:acme:error:rateLimited"}`)
-				})
-				shared := newMemory()
-				options := Options{Domains: []string{domain}, Values: shared, Locks: shared}
-
-				first, _ := startNode(t, options, client.order)
-				synctest.Wait()
-				second, _ := startNode(t, options, client.order)
-
-				for i, node := range []*Manager{first, second} {
-					if got := time.Until(node.Statuses()[0].NextAttempt); got != test.wantPause {
-						t.Errorf("node %d: got the next attempt in %v, want %v", i, got, test.wantPause)
-					}
-				}
-			})
-		})
-	}
-}
-
-func TestRestartPausesOrdersOnlyOnceTheAuthorityValidates(t *testing.T) {
-	t.Parallel()
-	tests := []struct {
-		name          string
-		authorization string
-		stopAfter     time.Duration
-
-		wantPause bool
-	}{
-		{
-			name:          "during the self-check",
-			authorization: "pending",
-			stopAfter:     selfCheckTime - time.Second,
-		},
-		{
-			name:          "during the validation",
-			authorization: "pending",
-			stopAfter:     selfCheckTime + time.Second,
-			wantPause:     true,
-		},
-		{
-			name:          "during the issuance for a domain that needs no validation",
-			authorization: "valid",
-			stopAfter:     time.Second,
-			wantPause:     true,
-		},
-	}
-	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				// The self-check never passes, and the order stays pending.
-				refuse := func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("refused") }
-				client := newTestAuthority(t, refuse, func(w http.ResponseWriter, r *http.Request) {
-					w.Header().Set("Location", "https://ca/pending")
-					switch r.URL.Path {
-					case "/account", "/order":
-						w.WriteHeader(http.StatusCreated)
-						fmt.Fprint(w, `{"authorizations": ["https://ca/authorization"]}`)
-					case "/authorization":
-						fmt.Fprintf(w, `{"status": %q, "challenges": [
-							{"type": "http-01", "url": "https://ca/pending", "token": "one"}
-						]}`, test.authorization)
-					default:
-						fmt.Fprint(w, `{"status": "pending"}`)
-					}
-				})
-				shared := newMemory()
-				options := Options{Domains: []string{domain}, Values: shared, Locks: shared}
-				_, stop := startNode(t, options, client.order)
-				time.Sleep(test.stopAfter)
-				stop()
-
-				node, _ := startNode(t, options, (&issuer{}).order)
-				time.Sleep(11 * time.Second) // enough for an order
-
-				got := node.Statuses()[0]
-				isExplained := got.Failure == interrupted && got.NextAttempt.After(time.Now())
-				if got.Expires.IsZero() != test.wantPause || isExplained != test.wantPause {
-					t.Errorf("got %+v, want a pause with its reason and its end: %t", got, test.wantPause)
-				}
-			})
-		})
-	}
 }
 
 // Otherwise, each renewal would make the cluster degraded for a moment.
