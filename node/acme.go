@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -113,4 +114,12 @@ func (n *Node) useCertificateKeys(keys cluster.Keys) error {
 	}
 	n.certificates.ReencryptDisk()
 	return n.certificates.UseKey(keys[0])
+}
+
+// renewCertificate responds to POST /certificates/DOMAIN/renew.
+func (n *Node) renewCertificate(ctx context.Context, domain string) (acme.Status, error) {
+	if n.certificates == nil {
+		return acme.Status{}, acme.ErrUnknownDomain
+	}
+	return n.certificates.Renew(ctx, domain)
 }

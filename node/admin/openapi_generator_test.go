@@ -23,6 +23,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
+	"github.com/go-api-gateway-pro/gateway/node/server/acme"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -31,6 +32,7 @@ var updateSchema = flag.Bool("update-schema", false, "write openapi.json")
 // responseTypes returns the generated schemas by their names in components/schemas.
 func responseTypes() map[string]any {
 	return map[string]any{
+		"Certificate": acme.Status{},
 		"Cluster":     status.View{},
 		"Explanation": explain.Result{},
 		"Refusal":     refusal.Refusal{},

@@ -15,6 +15,7 @@ const (
 	OverrideBreaker  = "override_breaker"
 	ReturnTokens     = "return_tokens"
 	Purge            = "purge"
+	RenewCertificate = "renew_certificate"
 )
 
 // Actions returns all actions. Tests compare them with the reference of the log, and with the list of stable names.
@@ -23,6 +24,6 @@ func Actions() []string {
 		AddKey, UpdateKey, RotateKey, DeleteKey,
 		Revoke, DeleteRevocation,
 		AddBlock, DeleteBlock, SetOverride, DeleteOverride,
-		OverrideBreaker, ReturnTokens, Purge,
+		OverrideBreaker, ReturnTokens, Purge, RenewCertificate,
 	}
 }
