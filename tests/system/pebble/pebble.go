@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"io"
 	"log"
+	"math/big"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/letsencrypt/challtestsrv"
 	"github.com/letsencrypt/pebble/v2/ca"
+	"github.com/letsencrypt/pebble/v2/core"
 	"github.com/letsencrypt/pebble/v2/db"
 	"github.com/letsencrypt/pebble/v2/va"
 	"github.com/letsencrypt/pebble/v2/wfe"
@@ -32,6 +34,9 @@ type Options struct {
 	HTTPPort, TLSPort int
 
 	Lifetime time.Duration // of the certificates
+
+	// ExternalAccounts has the HMAC keys in Base64 by their ID. If there are any, each account needs one.
+	ExternalAccounts map[string]string
 }
 
 // Server is a running Pebble.
@@ -45,6 +50,8 @@ type Server struct {
 	store     *db.MemoryStore
 	validator *va.VAImpl
 	handler   atomic.Value // an http.Handler
+
+	needsExternalAccount bool
 }
 
 // Start runs a server until the test ends.
@@ -65,6 +72,12 @@ func Start(t testing.TB, options Options) *Server {
 	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), options.Host)
 	s := &Server{CAFile: certFile, store: db.NewMemoryStore()}
 	s.validator = va.New(silent(), options.HTTPPort, options.TLSPort, false, dnsAddr, s.store)
+	for id, key := range options.ExternalAccounts {
+		if err := s.store.AddExternalAccountKeyByID(id, key); err != nil {
+			t.Fatal(err)
+		}
+		s.needsExternalAccount = true
+	}
 	s.SetLifetime(options.Lifetime)
 
 	handler := func(w http.ResponseWriter, r *http.Request) { s.handler.Load().(http.Handler).ServeHTTP(w, r) }
@@ -93,8 +106,14 @@ func (s *Server) SetLifetime(lifetime time.Duration) {
 	s.Roots = x509.NewCertPool()
 	s.Roots.AddCert(authority.GetRootCert(0).Cert)
 
-	frontend := wfe.New(silent(), s.store, s.validator, authority, []string{"pebble"}, false, false, 1, 1)
+	caaNames := []string{"pebble"}
+	frontend := wfe.New(silent(), s.store, s.validator, authority, caaNames, false, s.needsExternalAccount, 1, 1)
 	s.handler.Store(frontend.Handler())
+}
+
+// Revoke revokes a certificate, so that its renewal information asks for a new one at once.
+func (s *Server) Revoke(serial *big.Int) {
+	s.store.RevokeCertificate(&core.RevokedCertificate{Certificate: s.store.GetCertificateBySerial(serial)})
 }
 
 // Close stops the server. Calling it again is harmless.

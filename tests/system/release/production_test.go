@@ -321,7 +321,7 @@ func TestProductionScriptSaysWhatIsLeftToDo(t *testing.T) {
 		{
 			name:     "the domain leads to a proxy",
 			command:  "deploy/production.sh --https a.example.com --proxy 10.0.0.5",
-			want:     "pass /.well-known/acme-challenge/ to port 80",
+			want:     "pass /.well-known/acme-challenge/ to port 80 or 443",
 			dontWant: "at this machine",
 		},
 		{

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"io"
+	"math/big"
 	"net"
 	"strings"
 	"sync/atomic"
@@ -15,7 +16,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/system/pebble"
 )
 
-const domain = "api.example.com"
+const (
+	domain     = "api.example.com"
+	adminToken = "a-token-for-the-test"
+)
 
 // balance forwards the connections on a port to the addresses in turn.
 func balance(t *testing.T, port int, addrs []string) {
@@ -62,6 +66,9 @@ type acmeCluster struct {
 type acmeOptions struct {
 	overHTTP bool          // the challenge is HTTP-01; otherwise it is TLS-ALPN-01
 	lifetime time.Duration // of the certificates
+
+	externalAccounts map[string]string // see [pebble.Options]
+	keys             string            // more keys of server.tls.acme
 }
 
 // startACMECluster starts the nodes, and only then their load balancer, which sends each challenge to a different node.
@@ -77,12 +84,15 @@ func startACMECluster(t *testing.T, options acmeOptions) *acmeCluster {
 		HTTPPort: publicPort,
 		TLSPort:  publicPort,
 		Lifetime: options.lifetime,
+
+		ExternalAccounts: options.externalAccounts,
 	})
 
 	c := &acmeCluster{pebble: authority, redis: harness.StartRedis(t)}
 	config := harness.Config{
 		Redis: c.redis.Addr,
 		Bind:  "127.0.0.1:0",
+		Token: adminToken,
 		Sections: `
 routes:
   - path: /a
@@ -94,8 +104,8 @@ routes:
 		config.Port = port
 		config.AdminPort = testutil.Ports(t, 1)[0]
 		config.Server = fmt.Sprintf(
-			"drain_delay_ms: 0, tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q}}, http_port: %s",
-			domain, authority.DirectoryURL, authority.CAFile, portOrNone(httpPort))
+			"drain_delay_ms: 0, tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q, %s}}, http_port: %s",
+			domain, authority.DirectoryURL, authority.CAFile, options.keys, portOrNone(httpPort))
 		c.nodes = append(c.nodes, harness.StartWithDomainsAt(t, config.YAML(), testutil.Loopback(publicPort)))
 		config.Join = c.nodes[0].Cluster().Own().Address
 	}
@@ -156,7 +166,7 @@ func (c *acmeCluster) waitForSerial(t *testing.T, before string) (serial string)
 // it without the certificate authority and without Redis.
 func TestCertificatesFromACME(t *testing.T) {
 	t.Parallel()
-	c := startACMECluster(t, acmeOptions{lifetime: 24 * time.Hour}) // no renewal during the test
+	c := startACMECluster(t, acmeOptions{lifetime: 90 * 24 * time.Hour}) // no renewal during the test
 	first := c.waitForSerial(t, "")
 	for _, node := range c.nodes {
 		if line := node.Log.Line("cannot get a certificate"); line != "" {
@@ -185,13 +195,44 @@ func TestCertificatesFromACME(t *testing.T) {
 // All nodes use the next certificate without a restart. The challenges arrive over HTTP.
 func TestCertificatesAreRenewed(t *testing.T) {
 	t.Parallel()
-	// Nodes check their certificates every 10 s (checkInterval), and renew one in the last third of its lifetime, here
-	// after 8 s. So it is due at the first check, and all nodes have the next one after the second, even if the order
-	// is slow. The next one is not renewed again.
+	// Nodes check their certificates every 10 s (checkInterval), and this one is due by the second check.
+	// The next one is not renewed again.
 	c := startACMECluster(t, acmeOptions{overHTTP: true, lifetime: 12 * time.Second})
 	first := c.waitForSerial(t, "")
 
-	c.pebble.SetLifetime(24 * time.Hour)
+	c.pebble.SetLifetime(90 * 24 * time.Hour)
+	c.waitForSerial(t, first)
+}
+
+// The node that starts after the revocation asks for the renewal information at once, and not hours later.
+func TestRevokedCertificateIsReplaced(t *testing.T) {
+	t.Parallel()
+	c := startACMECluster(t, acmeOptions{lifetime: 90 * 24 * time.Hour})
+	first := c.waitForSerial(t, "")
+
+	serial, _ := new(big.Int).SetString(first, 10)
+	c.pebble.Revoke(serial)
+	c.start(0, 0)
+
+	c.waitForSerial(t, first)
+}
+
+func TestRenewCommandWithAnExternalAccountAndAProfile(t *testing.T) {
+	t.Parallel()
+	const key = "-_-_c2VjcmV0IG9mIHRoZSBleHRlcm5hbCBhY2NvdW50LCBsb25n"
+	c := startACMECluster(t, acmeOptions{
+		lifetime:         90 * 24 * time.Hour,
+		externalAccounts: map[string]string{"shop": key},
+		keys:             "profile: default, external_account: {key_id: shop, hmac_key: '" + key + "'}",
+	})
+	first := c.waitForSerial(t, "")
+
+	got := harness.Run(t, []string{"ADMIN_TOKEN=" + adminToken},
+		"certificates", "renew", domain, "--admin", c.nodes[2].Admin)
+
+	if got.Code != 0 {
+		t.Fatalf("got %+v, want a success", got)
+	}
 	c.waitForSerial(t, first)
 }
 

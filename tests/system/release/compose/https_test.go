@@ -27,7 +27,7 @@ func (o *operator) usePebble() {
 		IP:       dockerHostIP(o.t),
 		Host:     "host.docker.internal",
 		HTTPPort: o.httpPort,
-		Lifetime: 24 * time.Hour, // no renewal during the test
+		Lifetime: 90 * 24 * time.Hour, // no renewal during the test
 	})
 
 	o.shell(fmt.Sprintf("install -m 644 %q secrets/keys/pebble.pem", authority.CAFile))
