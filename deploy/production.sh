@@ -324,7 +324,7 @@ else
 fi
 
 if [ -n "$domains" ] && [ -n "$proxies" ]; then
-    echo '- Let the proxy pass /.well-known/acme-challenge/ to port 80 without a redirect, or use your own certificate.'
+    echo '- Let the proxy pass /.well-known/acme-challenge/ to port 80 or 443, or use your own certificate.'
 elif [ -n "$domains" ]; then
     echo "- Point $domains at this machine, with no AAAA record."
     echo "  With server.tls.acme, the gateways then accept the terms of Let's Encrypt, and get the certificates."
