@@ -75,7 +75,5 @@ func (a *app) printRenewal(after, before acme.Status) error {
 		return fmt.Errorf("cannot get a certificate for %s: %s; the next attempt is at %s",
 			after.Domain, after.Failure, after.NextAttempt.Format(time.RFC3339))
 	}
-
-	expires := after.Expires.Format(time.RFC3339)
-	return a.print(after, row(after.Domain+" has a new certificate, which expires at "+expires))
+	return a.print(after, row(after.Domain+" has a new certificate, with the serial number "+after.Serial))
 }
