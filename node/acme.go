@@ -116,7 +116,7 @@ func (n *Node) useCertificateKeys(keys cluster.Keys) error {
 	return n.certificates.UseKey(keys[0])
 }
 
-// renewCertificate responds to POST /certificates/DOMAIN/renew.
+// renewCertificate responds to POST /certificates/renew.
 func (n *Node) renewCertificate(ctx context.Context, domain string) (acme.Status, error) {
 	if n.certificates == nil {
 		return acme.Status{}, acme.ErrUnknownDomain

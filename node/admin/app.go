@@ -83,7 +83,7 @@ func (s *Server) newApp() *fiber.App {
 	app.Post("/overrides", operator, s.waitForStart, s.requireLoaded, s.setOverride)
 	app.Delete("/overrides", operator, s.waitForStart, s.requireLoaded, s.deleteOverride)
 	app.Post("/cache/purge", operator, s.purge)
-	app.Post("/certificates/:domain/renew", operator, s.waitForStart, s.renewCertificate)
+	app.Post("/certificates/renew", operator, s.waitForStart, s.renewCertificate)
 	app.Post("/auth/revocations", operator, s.waitForStart, s.revoke)
 	app.Delete("/auth/revocations", operator, s.waitForStart, s.requireLoaded, s.deleteRevocation)
 	app.Get("/debug/pprof/*", operator, rejectOtherSites, profile)

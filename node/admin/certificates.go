@@ -12,13 +12,18 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/server/acme"
 )
 
-// renewCertificate responds to POST /certificates/DOMAIN/renew. It does not wait for the order, which can take minutes.
+// renewRequest is the body of POST /certificates/renew.
+type renewRequest struct {
+	Domain string `json:"domain"`
+}
+
+// renewCertificate responds to POST /certificates/renew. It does not wait for the order, which can take minutes.
 func (s *Server) renewCertificate(c fiber.Ctx) error {
-	domain, err := pathParam(c, "domain")
-	if err != nil {
+	var request renewRequest
+	if err := readJSON(c, &request, `{"domain": "api.example.com"}`); err != nil {
 		return err
 	}
-	domain = strings.ToLower(domain)
+	domain := strings.ToLower(request.Domain)
 
 	before, err := s.opts.RenewCertificate(c.Context(), domain)
 	switch {

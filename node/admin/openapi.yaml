@@ -409,7 +409,7 @@ paths:
         "400": {$ref: "#/components/responses/Invalid"}
         <<: *access
 
-  /certificates/{domain}/renew:
+  /certificates/renew:
     post:
       operationId: renewCertificate
       tags: [Cluster]
@@ -417,12 +417,21 @@ paths:
       description: >-
         Responds before the order has a result. In `certificates` of `GET /cluster`, the domain then gets another
         `serial`, or a `failure`.
-      parameters:
-        - {name: domain, in: path, required: true, description: One of `server.tls.acme.domains`, schema: {type: string}}
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [domain]
+              properties:
+                domain: {type: string, description: "One of `server.tls.acme.domains`"}
+            example: {domain: api.example.com}
       responses:
         "200":
           description: The order is stored. The response describes the certificate that it replaces.
           content: {application/json: {schema: {$ref: "#/components/schemas/Certificate"}}}
+        "400": {$ref: "#/components/responses/Invalid"}
         "404": {description: The domain is not configured, content: *errors}
         "409": {description: An order for the domain is in progress, content: *errors}
         "503": {description: The node is starting or cannot use Redis, content: *errors}

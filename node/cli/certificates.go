@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"net/http"
-	"net/url"
 	"slices"
 	"time"
 
@@ -46,7 +45,8 @@ func listCertificates(view *status.View) (_ any, rows []string) {
 // renewCertificate asks for a new certificate, and waits until the node has it or reports a failure.
 func (a *app) renewCertificate(args []string) error {
 	var before acme.Status
-	if _, err := a.call(http.MethodPost, "/certificates/"+url.PathEscape(args[0])+"/renew", nil, &before); err != nil {
+	body := map[string]string{"domain": args[0]}
+	if _, err := a.call(http.MethodPost, "/certificates/renew", body, &before); err != nil {
 		return err
 	}
 

@@ -23,7 +23,9 @@ func TestDocumentationAndHelp(t *testing.T) {
 	var check func(cmd *cobra.Command)
 	check = func(cmd *cobra.Command) {
 		for line := range strings.Lines(cmd.Long + "\n" + cmd.Short + "\n" + cmd.UsageString()) {
-			if len(strings.TrimSuffix(line, "\n")) > 80 {
+			// Only a custom template could shorten cobra's last line; the package comment says why there is none.
+			isCobras := strings.HasSuffix(line, "for more information about a command.\n")
+			if len(strings.TrimSuffix(line, "\n")) > 80 && !isCobras {
 				t.Errorf("%s: this line of the help has more than 80 columns: %s", cmd.CommandPath(), line)
 			}
 		}

@@ -21,7 +21,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/server/acme"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -126,6 +128,12 @@ func (n names) addJSONOutput(t *testing.T) {
 redis: {addrs: [%q], timeout_ms: 1000}
 `, harness.StartRedis(t).Addr))
 
+	ca := startTrustingCA(t)
+	withACME := harness.Start(t, strings.Replace(text, "server: {", fmt.Sprintf(
+		"server: {tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q}}, ",
+		recordedDomain, ca.directoryURL, ca.caFile), 1))
+	nodetest.WaitForLog(t, withACME, "certificate loaded")
+
 	writeSample := func(content string) string {
 		path := filepath.Join(t.TempDir(), "sample.yaml")
 		writeFile(t, path, content)
@@ -167,6 +175,8 @@ redis: {addrs: [%q], timeout_ms: 1000}
 		{command: "breakers auto", args: []string{backend}},
 		{command: "breakers list", goType: status.View{}.Breakers},
 		{command: "cache purge", args: []string{"--all"}},
+		{command: "certificates list", node: withACME, goType: []acme.Status{}},
+		{command: "certificates renew", args: []string{recordedDomain}, node: withACME, goType: acme.Status{}},
 		{command: "revoke", args: []string{"--user", "ann"}},
 		{command: "revocations list"},
 		{command: "revocations delete", args: []string{"--user", "ann"}},

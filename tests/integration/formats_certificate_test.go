@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -52,6 +53,7 @@ type trustingCA struct {
 
 	account atomic.Pointer[string] // the latest key that was registered
 	issued  atomic.Pointer[[]byte]
+	count   atomic.Int64 // of the certificates
 }
 
 func startTrustingCA(t *testing.T) *trustingCA {
@@ -101,6 +103,7 @@ func (ca *trustingCA) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		respond(200, "/order", `{"status": "ready", "finalize": "URL/finalize"}`)
 	case "/finalize":
 		ca.issued.Store(new(ca.issue(request.CSR)))
+		ca.count.Add(1)
 		respond(200, "/order", `{"status": "valid", "certificate": "URL/certificate"}`)
 	case "/certificate":
 		w.Header().Set("Content-Type", "application/pem-certificate-chain")
@@ -112,7 +115,7 @@ func (ca *trustingCA) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (ca *trustingCA) issue(request string) []byte {
 	csr := testutil.Must(x509.ParseCertificateRequest(testutil.Must(base64.RawURLEncoding.DecodeString(request))))
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(7),
+		SerialNumber: big.NewInt(ca.count.Load() + 1),
 		DNSNames:     csr.DNSNames,
 		NotBefore:    time.Unix(0, 0),
 		NotAfter:     time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC),
@@ -126,7 +129,7 @@ func startACMENode(t *testing.T, ca *trustingCA, redisAddr, dir string) *harness
 	server := fmt.Sprintf(`drain_delay_ms: 0, read_timeout_ms: 60000, write_timeout_ms: 60000,
   tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q, storage_dir: %q}}`,
 		recordedDomain, ca.directoryURL, ca.caFile, dir)
-	return startNode(t, harness.Config{Redis: redisAddr, Server: server})
+	return startNode(t, harness.Config{Redis: redisAddr, Server: server, Token: adminToken})
 }
 
 // servedCertificate returns the certificate of a node in DER. The handshake proves that the node has its private key.
@@ -166,9 +169,12 @@ func recordCertificate(t *testing.T, stores certificateStores) recordedCertifica
 
 	ca := startTrustingCA(t)
 	node := startACMENode(t, ca, redisAddr, dir)
-	testutil.Eventually(t, "the node serves the new certificate", func() bool {
-		issued := ca.issued.Load()
-		return issued != nil && bytes.Equal(servedCertificate(t, node), *issued)
+	nodetest.WaitForLog(t, node, "certificate loaded")
+
+	// The second certificate has the dates of the first, so it is stored with a rank.
+	node.AdminRequest("POST", "/certificates/renew", `{"domain": "`+recordedDomain+`"}`)
+	testutil.Eventually(t, "the node serves the second certificate", func() bool {
+		return ca.count.Load() == 2 && bytes.Equal(servedCertificate(t, node), *ca.issued.Load())
 	})
 	node.Stop()
 
