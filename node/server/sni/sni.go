@@ -33,6 +33,12 @@ const (
 
 // Select returns the best certificate for a client, or nil if none covers the name that it asks for.
 func Select(hello *tls.ClientHelloInfo, certificates []*tls.Certificate, now time.Time) *tls.Certificate {
+	// No host has a longer name (RFC 1035). A client can send 16 kB, which would be parsed again for each certificate.
+	const maxNameBytes = 254
+	if len(hello.ServerName) > maxNameBytes {
+		return nil
+	}
+
 	isSupported := func(certificate *tls.Certificate) bool { return hello.SupportsCertificate(certificate) == nil }
 	return best(hello.ServerName, certificates, isSupported, now)
 }
