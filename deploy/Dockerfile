@@ -16,7 +16,7 @@ ENV CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH GOFLAGS="-trimpath -buildvcs
 COPY go.mod go.sum cmd/gateway/default.pgo ./
 RUN go build -tags nethttpomithttp2,grpcnotrace \
         github.com/MicahParks/jwkset github.com/go-redis/redis_rate/v10 \
-        github.com/gofiber/fiber/v3 golang.org/x/crypto/acme github.com/hashicorp/memberlist github.com/prometheus/client_golang/prometheus/collectors \
+        github.com/gofiber/fiber/v3 github.com/mholt/acmez/v3 github.com/hashicorp/memberlist github.com/prometheus/client_golang/prometheus/collectors \
         github.com/prometheus/client_golang/prometheus/promhttp github.com/rs/zerolog github.com/spf13/cobra github.com/swaggest/swgui/v5/static \
         go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp go.opentelemetry.io/contrib/propagators/b3 \
         github.com/dunglas/httpsfv github.com/golang-jwt/jwt/v5 github.com/pires/go-proxyproto go.yaml.in/yaml/v3 \
