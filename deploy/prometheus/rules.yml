@@ -178,7 +178,7 @@ groups:
           summary: "{{ $labels.instance }} has a weak jwt.secret, so anyone can create tokens"
 
       # Fires with 14 days or a sixth of the lifetime left, whichever is less: 14 days of 90, and one day of six.
-      # Renewal through ACME is due with at least a third left, so by then it has failed for a while.
+      # Renewal through ACME is always due earlier, so by then it has failed.
       - alert: GatewayCertificateExpires
         expr: |
           gateway_certificate_expiry_timestamp_seconds - time() < 14 * 86400

@@ -52,7 +52,8 @@ func (m *Manager) attemptWithLock(ctx context.Context, d *domainState) error {
 func (m *Manager) attempt(ctx context.Context, d *domainState, lock *lock) error {
 	old := d.certificate.Load()
 	record := *d.attempts.Load()
-	request := &orderRequest{domain: d.name, replaces: old, pending: record.orderToContinue(old)}
+	continued := record.orderToContinue(old)
+	request := &orderRequest{domain: d.name, replaces: old, pending: continued}
 
 	// The attempt counts from the moment at which it costs something at the CA, so an earlier restart causes no pause.
 	begin := sync.OnceFunc(func() { record = record.begun(old) })
@@ -78,14 +79,18 @@ func (m *Manager) attempt(ctx context.Context, d *domainState, lock *lock) error
 	minPause := retryAfter(err)
 	if err == nil {
 		m.options.Log.Info().Str("domain", d.name).Msg("certificate ordered")
-		request.pending = nil
 		err = m.installOrdered(d, ordered)
-		minPause = longPause // after an error here, the next certificate would be no better
+
+		// After an error here, the next certificate would be no better, unless this one has waited for its download.
+		if continued == nil || continued.URL != request.pending.URL {
+			minPause = longPause
+		}
+		request.pending = nil
 	}
 
 	begin() // an earlier error needs a pause too, or the nodes would call a CA that is down every second
 	if err == nil {
-		record = record.succeeded(old)
+		record = record.succeeded(d.certificate.Load().lifetime())
 	} else {
 		record.Order = request.pending
 		record = record.failed(describe(err), minPause, old)
@@ -125,8 +130,8 @@ func (m *Manager) installOrdered(d *domainState, ordered *tls.Certificate) error
 	}
 
 	m.install(d, c)
-	if time.Now().After(c.defaultRenewalTime()) {
-		return errors.New("the new certificate is already due for renewal; check the clock of the node")
+	if time.Now().After(c.expiry()) {
+		return errors.New("the new certificate has already expired; check the clock of the node")
 	}
 	return nil
 }

@@ -7,6 +7,8 @@ import (
 	"encoding/pem"
 	"fmt"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 )
 
 // maxClockSkew is how far ahead the NotBefore of a certificate can be. It covers a clock in the wrong time zone.
@@ -89,9 +91,19 @@ func encodeKey(der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
 }
 
+// parseKeyPair is like [tls.X509KeyPair], but does not skip a block of the chain that is cut off or damaged.
+func parseKeyPair(chain, key []byte) (tls.Certificate, error) {
+	for _, block := range certfile.Blocks(chain) {
+		if block.Err != nil {
+			return tls.Certificate{}, fmt.Errorf("the block in line %d %w", block.Line, block.Err)
+		}
+	}
+	return tls.X509KeyPair(chain, key)
+}
+
 // decode is the inverse of [certificate.encode]. It returns nil for invalid input.
 func decode(text []byte) *certificate {
-	pair, err := tls.X509KeyPair(text, text)
+	pair, err := parseKeyPair(text, text)
 	if err != nil {
 		return nil
 	}

@@ -19,6 +19,8 @@ const (
 	// recoveryPause is how long a node orders nothing after an outage of the store. The store may have come back empty,
 	// and each node restores what it knows at its next check.
 	recoveryPause = checkInterval + storeTimeout
+	// recoveryPerDomain lengthens that pause, because only maxSyncs domains sync at once, and Redis can be far away.
+	recoveryPerDomain = 150 * time.Millisecond
 )
 
 // domainState is what a node knows about a domain. Only the domain's goroutine changes it.
@@ -135,7 +137,7 @@ func (m *Manager) check(ctx context.Context, d *domainState) error {
 	m.refreshSuggestion(ctx, d)
 
 	mayBeInterrupted := d.isDue(d.certificate.Load()) && d.attempts.Load().lacksResult()
-	isRecovering := time.Since(d.recovered) < recoveryPause
+	isRecovering := time.Since(d.recovered) < recoveryPause+time.Duration(len(m.allDomains()))*recoveryPerDomain
 	if (d.shouldOrder() || mayBeInterrupted) && !isRecovering {
 		return m.attemptWithLock(ctx, d)
 	}

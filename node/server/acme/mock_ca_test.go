@@ -38,9 +38,10 @@ type mockCA struct {
 	issued   []*x509.Certificate
 	failures int // of validations
 
-	lifetime     time.Duration
-	notBefore    time.Time // of all certificates, unless it is zero
-	refusesOther bool      // whether it refuses orders that name a certificate to replace
+	lifetime          time.Duration
+	notBefore         time.Time // of all certificates, unless it is zero
+	statusForReplaces int       // refuses orders that name a certificate to replace, unless it is 0
+	issuesLater       bool      // responds to a finalization with "processing"
 	// window returns the renewal information of a certificate. If it is nil, the CA has none.
 	window func(*x509.Certificate) (start, end time.Time)
 }
@@ -178,8 +179,8 @@ func (ca *mockCA) serve(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Location", ca.url+"/account/"+base64.RawURLEncoding.EncodeToString(thumbprint[:]))
 		fmt.Fprint(w, `{"status": "valid"}`)
 	case "new-order":
-		if request.Replaces != "" && ca.refusesOther {
-			respondWithProblem(403, "unauthorized", "another account has ordered that certificate")(w, r, nil)
+		if request.Replaces != "" && ca.statusForReplaces != 0 {
+			respondWithProblem(ca.statusForReplaces, "malformed", "cannot replace that certificate")(w, r, nil)
 			return
 		}
 		order := request.mockOrder
@@ -205,6 +206,12 @@ func (ca *mockCA) serve(w http.ResponseWriter, r *http.Request) {
 	case "finalize":
 		if ca.orders[index].status != "ready" {
 			respondWithProblem(403, "orderNotReady", "the order is not ready")(w, r, nil)
+			return
+		}
+		if ca.issuesLater {
+			ca.orders[index].status = "processing"
+			ca.writeOrder(w, index)
+			ca.issue(ca.orders[index], request.CSR)
 			return
 		}
 		ca.issue(ca.orders[index], request.CSR)

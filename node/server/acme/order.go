@@ -9,6 +9,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"net/http"
 	"slices"
 	"time"
 
@@ -26,7 +27,8 @@ const downloadTimeout = 3 * callTimeout
 // that finds it can get that certificate instead of ordering a duplicate.
 type pendingOrder struct {
 	URL         string    `json:"url"`
-	Key         []byte    `json:"key"` // the private key of the certificate, in PKCS #8
+	Account     string    `json:"account"` // its thumbprint; no other account can continue the order
+	Key         []byte    `json:"key"`     // the private key of the certificate, in PKCS #8
 	Created     time.Time `json:"created"`
 	IsValidated bool      `json:"validated"` // the CA has accepted the proof of the domain
 }
@@ -110,14 +112,17 @@ func (o *ordering) run(ctx context.Context) (*tls.Certificate, error) {
 
 // open returns the pending order if it can still succeed, and otherwise places a new one.
 func (o *ordering) open(ctx context.Context) (acme.Order, error) {
-	if o.pending != nil {
+	if o.pending != nil && o.pending.Account == o.authority.thumbprint {
 		order, err := o.session.GetOrder(ctx, o.account, acme.Order{Location: o.pending.URL})
-		isOver := o.session.isRefused(err) || order.Status == acme.StatusInvalid
+
+		// The CA may have issued the certificate, and a refusal can be temporary, as from a replica that lags.
+		isWorthWaiting := o.pending.IsValidated && time.Since(o.pending.Created) < time.Hour
+		isOver := (o.session.isRefused(err) && !isWorthWaiting) || order.Status == acme.StatusInvalid
 		if !isOver {
 			return order, err
 		}
-		o.pending = nil
 	}
+	o.pending = nil
 
 	order, err := o.place(ctx)
 	if err != nil {
@@ -132,7 +137,7 @@ func (o *ordering) open(ctx context.Context) (acme.Order, error) {
 	if err != nil {
 		return order, err
 	}
-	o.pending = &pendingOrder{URL: order.Location, Key: der, Created: time.Now()}
+	o.pending = &pendingOrder{URL: order.Location, Account: o.authority.thumbprint, Key: der, Created: time.Now()}
 	return order, nil
 }
 
@@ -153,8 +158,9 @@ func (o *ordering) place(ctx context.Context) (acme.Order, error) {
 		replacement.Replaces, _ = acme.ARIUniqueIdentifier(o.replaces.Leaf) // without an ID, it is a plain order
 
 		// The CA refuses if another account has ordered the certificate, or if another order already replaces it.
+		// Some respond with a 500 if they have lost the certificate.
 		order, err := o.session.NewOrder(ctx, o.account, replacement)
-		if !o.session.isRefused(err) {
+		if !o.session.isRefused(err) && o.session.lastStatus != http.StatusInternalServerError {
 			return order, err
 		}
 	}
@@ -181,10 +187,12 @@ func (o *ordering) passChallenge(ctx context.Context, url string) error {
 	challenge := authorization.Challenges[i]
 
 	// Store the token first, because the challenge can arrive at any node.
-	token := storedToken{Token: challenge.Token, Thumbprint: o.authority.thumbprint}
-	if err := o.authority.tokens.put(ctx, o.domain, token); err != nil {
+	token := storedToken{Token: challenge.Token, Thumbprint: o.authority.thumbprint, StoredAt: time.Now()}
+	stopRestoring, err := o.authority.tokens.keep(ctx, o.domain, token)
+	if err != nil {
 		return err
 	}
+	defer stopRestoring()
 
 	err = selfCheck(ctx, o.authority.options.Dial, o.domain, challenge)
 	if ctx.Err() != nil {
@@ -245,7 +253,8 @@ func (o *ordering) finalize(ctx context.Context, order acme.Order) (acme.Order, 
 	}
 
 	order, err = o.session.FinalizeOrder(ctx, o.account, order, request.Raw)
-	if o.session.isRefused(err) || order.Status == acme.StatusInvalid {
+	isRejected := o.session.isRefused(err) && order.Status == acme.StatusReady // and not just a poll afterwards
+	if isRejected || order.Status == acme.StatusInvalid {
 		o.pending = nil
 	}
 	return order, err
@@ -262,7 +271,7 @@ func (o *ordering) download(ctx context.Context, order acme.Order) (*tls.Certifi
 	}
 
 	// After an error, the order stays pending. Each new order would only add another certificate that is of no use.
-	pair, err := tls.X509KeyPair(chains[0].ChainPEM, encodeKey(o.pending.Key))
+	pair, err := parseKeyPair(chains[0].ChainPEM, encodeKey(o.pending.Key))
 	if err != nil {
 		return nil, fmt.Errorf("cannot use the certificate that was issued: %w", err)
 	}

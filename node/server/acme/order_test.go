@@ -84,6 +84,65 @@ func TestDownloadThatFailsForHoursCausesNoDuplicate(t *testing.T) {
 	}
 }
 
+func TestOrderThatIsNotFoundForAWhileCausesNoDuplicate(t *testing.T) {
+	inCluster(t, func(c *cluster) {
+		c.ca.issuesLater = true
+		c.ca.setFault("finalize", before(func() {
+			c.ca.setFault("order", respondWithProblem(404, "malformed", "no such order"))
+		}))
+		node, _ := c.start()
+		time.Sleep(10 * time.Minute)
+
+		c.ca.setFault("order", nil)
+		time.Sleep(20 * time.Minute)
+
+		c.expectIssued(1, node)
+	})
+}
+
+// Only a wrong clock explains a fresh certificate that has expired, and that pauses orders for days.
+func TestCertificateThatHasExpiredBeforeItsDownloadIsSoonReplaced(t *testing.T) {
+	inCluster(t, func(c *cluster) {
+		c.ca.lifetime = day
+		c.ca.setFault("certificate", once(neverRespond))
+		_, stop := c.start()
+		time.Sleep(5 * time.Second)
+		stop()
+
+		time.Sleep(30 * time.Hour)
+		node, _ := c.start()
+		time.Sleep(2 * time.Minute)
+
+		c.expectIssued(2, node)
+	})
+}
+
+// The CA can take seconds to validate, and does so from several places.
+func TestTokenThatRedisLosesIsRestored(t *testing.T) {
+	inCluster(t, func(c *cluster) {
+		c.ca.setFault("challenge", before(func() {
+			c.redis.flush()
+			time.Sleep(2 * time.Second)
+		}))
+		node, _ := c.start()
+
+		time.Sleep(10 * time.Second)
+
+		c.expectIssued(1, node)
+	})
+}
+
+// A CA binds an external account only when it registers a key.
+func TestEachExternalAccountHasAKeyOfItsOwn(t *testing.T) {
+	t.Parallel()
+	first, _ := newAuthority(&Options{ExternalAccount: ExternalAccount{KeyID: "first"}}, nil, "key")
+	second, _ := newAuthority(&Options{ExternalAccount: ExternalAccount{KeyID: "second"}}, nil, "key")
+
+	if first.thumbprint == second.thumbprint {
+		t.Error("both external accounts have the same key")
+	}
+}
+
 func TestAnotherNodeFinishesAnInterruptedOrder(t *testing.T) {
 	t.Parallel()
 	tests := []struct {

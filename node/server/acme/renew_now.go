@@ -42,6 +42,9 @@ func (m *Manager) Renew(ctx context.Context, domain string) (Status, error) {
 		r := <-result
 		return r.status, r.err
 	case <-ctx.Done():
+		if failure := d.storeFailure.text(); failure != "" { // the goroutine waits for a store that hangs
+			return Status{}, errors.New(failure)
+		}
 		return Status{}, ErrBusy
 	}
 }

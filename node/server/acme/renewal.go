@@ -99,8 +99,8 @@ func pickRenewalTime(c *certificate, info acme.RenewalInfo) time.Time {
 	fraction := float64(crc32.ChecksumIEEE([]byte(c.serial()))) / math.MaxUint32
 	picked := window.Start.Add(time.Duration(fraction * float64(window.End.Sub(window.Start))))
 
-	// A window that is too late must leave time for failures.
-	latest := c.expiry().Add(-min(c.lifetime()/10, 7*24*time.Hour))
+	// A window that is too late must leave time for failures, and must come before the alert GatewayCertificateExpires.
+	latest := c.expiry().Add(-min(c.lifetime()/5, 15*24*time.Hour))
 	if picked.After(latest) {
 		return latest
 	}

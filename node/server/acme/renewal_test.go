@@ -5,8 +5,12 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"net/http"
+	"strings"
 	"testing"
 	"time"
+
+	"github.com/mholt/acmez/v3/acme"
 )
 
 func TestDefaultRenewalSuitsTheLifetime(t *testing.T) {
@@ -44,7 +48,7 @@ func TestRenewalFollowsTheAuthority(t *testing.T) {
 	}{
 		{"earlier than the default", 30 * time.Minute, 30 * time.Minute},
 		{"later than the default", 70 * time.Minute, 70 * time.Minute},
-		{"after the expiry", 200 * time.Minute, 90 * time.Minute},
+		{"after the expiry", 200 * time.Minute, 80 * time.Minute},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -87,7 +91,6 @@ func TestRenewalHasTheDefaultTimeWithoutAnAnswer(t *testing.T) {
 func TestRevokedCertificateIsReplacedWithinHours(t *testing.T) {
 	inCluster(t, func(c *cluster) {
 		c.ca.window = windowAtAge(60 * day)
-		c.ca.refusesOther = true // as after a rotation of the cluster key
 		node, _ := c.start()
 		time.Sleep(time.Hour)
 		asked := c.ca.countCalls("renewal-info")
@@ -102,8 +105,40 @@ func TestRevokedCertificateIsReplacedWithinHours(t *testing.T) {
 
 		// The CA calls the new certificate due as well. That must not use up its rate limit.
 		time.Sleep(6 * time.Hour)
-		c.expectIssued(2, node)
+		c.expectIssued(3, node) // one more after an hour, and then none for eight
 	})
+}
+
+func TestAuthorityIsAskedBetweenOnceAMinuteAndTwiceADay(t *testing.T) {
+	t.Parallel()
+	tests := []struct{ retryAfter, want time.Duration }{
+		{time.Second, time.Minute},
+		{7 * day, 12 * time.Hour},
+	}
+	for _, test := range tests {
+		if got := suggestionAge(acme.RenewalInfo{RetryAfter: new(time.Now().Add(test.retryAfter))}); got != test.want {
+			t.Errorf("with a Retry-After of %v: got %v, want %v", test.retryAfter, got, test.want)
+		}
+	}
+}
+
+func TestRenewalWorksIfTheAuthorityCannotReplaceTheCertificate(t *testing.T) {
+	t.Parallel()
+	for _, status := range []int{http.StatusForbidden, http.StatusConflict, http.StatusInternalServerError} {
+		t.Run(http.StatusText(status), func(t *testing.T) {
+			inCluster(t, func(c *cluster) {
+				c.ca.window = windowAtAge(60 * day)
+				c.ca.statusForReplaces = status
+				node, _ := c.start()
+				time.Sleep(time.Minute)
+
+				mustRenew(c, node)
+				time.Sleep(5 * time.Second)
+
+				c.expectIssued(2, node)
+			})
+		})
+	}
 }
 
 func mustRenew(c *cluster, node *Manager) {
@@ -206,5 +241,21 @@ func TestRenewSaysWhyItCannotOrder(t *testing.T) {
 
 		c.redis.isDown.Store(true)
 		expectError(other, domain, errRefused)
+	})
+}
+
+// The goroutines of 200 domains then wait for minutes.
+func TestRenewNamesARedisThatHangs(t *testing.T) {
+	inCluster(t, func(c *cluster) {
+		c.options.Domains = manyDomains(200)
+		c.options.Values = hanging{c.redis.memory}
+		node, _ := c.start()
+		time.Sleep(5 * time.Minute)
+
+		_, err := node.Renew(c.Context(), c.options.Domains[100])
+
+		if err == nil || !strings.Contains(err.Error(), "certificate store") {
+			c.Errorf("got the error %v, want that of the store", err)
+		}
 	})
 }

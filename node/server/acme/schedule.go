@@ -14,8 +14,9 @@ const (
 	// longPause follows a certificate that was issued in vain. Let's Encrypt issues five a week for the same name.
 	// It also bounds the CA's Retry-After, and the age of an order that is continued.
 	longPause = 48 * time.Hour
-	// failureWindow is how long after the end of a pause the failures still count. Let's Encrypt counts them per hour.
-	failureWindow = time.Hour
+	// failureWindow is how long after the end of a pause the failures still count. The pause may be from a node whose
+	// clock is behind.
+	failureWindow = maxClockSkew
 )
 
 // interrupted is the failure of an attempt whose node has stopped or crashed before the result.
@@ -34,6 +35,11 @@ type attempts struct {
 	Replaces string `json:"replaces,omitempty"`
 	// Order is what the next attempt continues, or nil.
 	Order *pendingOrder `json:"order,omitempty"`
+
+	// Succeeded is the time of the last success, and Repeats counts the successes in a row that have each come soon
+	// after the one before.
+	Succeeded time.Time `json:"succeeded,omitzero"`
+	Repeats   uint      `json:"repeats,omitzero"`
 }
 
 // attemptsName returns the name of a domain's attempts in the store.
@@ -46,9 +52,12 @@ func decodeAttempts(text []byte) attempts {
 		return attempts{}
 	}
 
-	// A node whose clock is far ahead must not keep the others from renewing.
-	if time.Until(a.Next) > a.Pause+shortPause {
+	// A node whose clock is ahead must not lengthen the pause. If it is far ahead, its failure means nothing.
+	switch skew := time.Until(a.Next) - a.Pause; {
+	case skew > maxClockSkew:
 		a.Next = time.Now().Add(shortPause)
+	case skew > 0:
+		a.Next = time.Now().Add(a.Pause)
 	}
 	return a
 }
@@ -103,7 +112,8 @@ func (a attempts) withPause(pause time.Duration) attempts {
 // its node may stop while the CA validates.
 func (a attempts) begun(old *certificate) attempts {
 	if time.Since(a.Next) > failureWindow {
-		a = attempts{Version: a.Version}
+		a.Count = 0
+		a.Failure = ""
 	}
 
 	a.Count++
@@ -128,16 +138,19 @@ func (a attempts) failed(failure string, minPause time.Duration, old *certificat
 	return a.withPause(max(a.scheduledPause(old), minPause))
 }
 
-// succeeded returns the record after the latest attempt has replaced old.
-func (a attempts) succeeded(old *certificate) attempts {
-	record := attempts{Version: a.Version + 1}
-
-	// A CA that calls each new certificate due must not make the nodes order in a loop.
-	if old != nil && time.Since(old.Leaf.NotBefore) < old.lifetime()/4 {
-		record.Pause = min(old.lifetime()/4, longPause)
-		record.Next = time.Now().Add(record.Pause)
+// succeeded returns the record after the latest attempt has got a certificate with this lifetime.
+//
+// A CA that calls each new certificate due, or a clock that is ahead, must not make the nodes order in a loop. So the
+// pause grows while the renewals come far sooner than the lifetime explains.
+func (a attempts) succeeded(lifetime time.Duration) attempts {
+	record := attempts{Version: a.Version, Succeeded: time.Now()}
+	if time.Since(a.Succeeded) < lifetime/3 {
+		record.Repeats = a.Repeats + 1
 	}
-	return record
+
+	pauses := []time.Duration{0, time.Hour, 8 * time.Hour, longPause}
+	pause := pauses[min(record.Repeats, uint(len(pauses))-1)]
+	return record.withPause(min(pause, lifetime/4))
 }
 
 // restarted returns the record after an operator has asked for a successor of old. It has neither a pause nor an order,

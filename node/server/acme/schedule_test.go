@@ -174,6 +174,83 @@ func TestNodeWithAWrongClockDelaysOthersOnlyByOnePause(t *testing.T) {
 	})
 }
 
+// The schedule must hold if the clock of one node is in the wrong time zone.
+func TestClockThatIsHoursOffChangesNoPause(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		fromClockAhead, _ := json.Marshal(attempts{Count: 20, Pause: day, Next: time.Now().Add(day + 5*time.Hour)})
+		fromClockBehind := attempts{Count: 20, Pause: day, Next: time.Now().Add(-5 * time.Hour)}
+
+		if got := time.Until(decodeAttempts(fromClockAhead).Next); got != day {
+			t.Errorf("after a node whose clock is ahead: got a pause of %v, want a day", got)
+		}
+		if got := fromClockBehind.begun(nil).Pause; got != day {
+			t.Errorf("after a node whose clock is behind: got a pause of %v, want a day", got)
+		}
+	})
+}
+
+func TestPauseShrinksBeforeTheExpiry(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		issued, _ := issue(domain, 1, time.Now())
+
+		got := attempts{Count: 20}.scheduledPause(successor(nil, issued))
+
+		if got != lifetime/4 {
+			t.Errorf("with %v left, got a pause of %v, want a quarter of that", lifetime, got)
+		}
+	})
+}
+
+func TestPauseAfterQuickRenewalsGrowsButLetsNoCertificateExpire(t *testing.T) {
+	t.Parallel()
+	const hour = time.Hour
+	tests := []struct {
+		lifetime   time.Duration
+		wantPauses []time.Duration
+	}{
+		{90 * day, []time.Duration{0, hour, 8 * hour, 48 * hour, 48 * hour}},
+		{day, []time.Duration{0, hour, 6 * hour, 6 * hour, 6 * hour}},
+	}
+	for _, test := range tests {
+		synctest.Test(t, func(t *testing.T) {
+			var record attempts
+			var got []time.Duration
+			for range test.wantPauses {
+				record = record.begun(nil).succeeded(test.lifetime)
+				got = append(got, record.Pause)
+				time.Sleep(record.Pause)
+			}
+
+			if !slices.Equal(got, test.wantPauses) {
+				t.Errorf("with a lifetime of %v: got the pauses %v, want %v", test.lifetime, got, test.wantPauses)
+			}
+		})
+	}
+}
+
+func TestOnlyARecentOrderForTheSameCertificateIsContinued(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name     string
+		replaces string
+		age      time.Duration
+		want     bool
+	}{
+		{name: "recent", age: 47 * time.Hour, want: true},
+		{name: "old", age: 49 * time.Hour},
+		{name: "for the successor of another certificate", replaces: "1"},
+	}
+	for _, test := range tests {
+		record := attempts{Replaces: test.replaces, Order: &pendingOrder{Created: time.Now().Add(-test.age)}}
+
+		if got := record.orderToContinue(nil) != nil; got != test.want {
+			t.Errorf("%s: the order is continued: %t, want %t", test.name, got, test.want)
+		}
+	}
+}
+
 func TestFailureIsPrintableAndBounded(t *testing.T) {
 	t.Parallel()
 	fromCA := errors.New("first line\n\tsecond line \x1b[2J" + strings.Repeat("x", 1<<20))
@@ -277,7 +354,7 @@ func TestOldFailuresDoNotLengthenThePauses(t *testing.T) {
 		_, stop := startNode(t, options, (&issuer{}).order)
 		time.Sleep(30 * time.Minute)
 		stop()
-		time.Sleep(2 * time.Hour)
+		time.Sleep(25 * time.Hour)
 
 		authority := &issuer{}
 		startNode(t, options, authority.order)

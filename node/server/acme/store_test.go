@@ -149,6 +149,17 @@ func TestStoreFailureIsReportedWhileACertificateIsDue(t *testing.T) {
 	})
 }
 
+func TestStoredChainThatIsCutOffIsNotUsed(t *testing.T) {
+	t.Parallel()
+	issued, _ := issue(domain, 1, time.Now())
+	issued.Certificate = append(issued.Certificate, issued.Certificate[0])
+	text, _ := successor(nil, issued).encode()
+
+	if got := decode(text[:len(text)-100]); got != nil {
+		t.Errorf("got a chain of %d certificates, want none", len(got.Certificate.Certificate))
+	}
+}
+
 // Later releases must read what this one stores.
 func TestStoredRankAndOrderStayReadable(t *testing.T) {
 	t.Parallel()
@@ -157,7 +168,8 @@ func TestStoredRankAndOrderStayReadable(t *testing.T) {
 
 	ranked := decode(append(text, "Rank: 1970-01-01T00:00:01Z\n"...))
 	record := decodeAttempts([]byte(`{"version": 3, "replaces": "1", "order": {
-		"url": "https://ca.example/order/1", "key": "a2V5", "created": "2030-01-01T00:00:00Z", "validated": true
+		"url": "https://ca.example/order/1", "account": "abc",
+		"key": "a2V5", "created": "2030-01-01T00:00:00Z", "validated": true
 	}}`))
 
 	if !ranked.isNewerThan(decode(text)) {
@@ -165,6 +177,7 @@ func TestStoredRankAndOrderStayReadable(t *testing.T) {
 	}
 	want := attempts{Version: 3, Replaces: "1", Order: &pendingOrder{
 		URL:         "https://ca.example/order/1",
+		Account:     "abc",
 		Key:         []byte("key"),
 		Created:     time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC),
 		IsValidated: true,

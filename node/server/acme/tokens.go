@@ -6,6 +6,8 @@ import (
 	"maps"
 	"sync"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
 
 const (
@@ -19,6 +21,9 @@ const (
 	// readTimeout is how long a challenge waits for a read. It may be meant for an upstream, which must get it in time
 	// even if Redis hangs.
 	readTimeout = 3 * time.Second
+
+	// restoreInterval is how often an order checks that the store still has its token.
+	restoreInterval = time.Second
 
 	// writeLockTime is when the lock expires if its node has crashed. It covers one read and one write.
 	writeLockTime = 2 * storeTimeout
@@ -58,6 +63,29 @@ func newTokens(s *store) *tokens {
 	return &tokens{store: s, writing: make(semaphore, 1), reading: make(semaphore, 1)}
 }
 
+// keep is like put, but also restores the token if the store loses it, until the caller calls stop.
+func (t *tokens) keep(ctx context.Context, domain string, token storedToken) (stop func(), err error) {
+	if err := t.put(ctx, domain, token); err != nil {
+		return nil, err
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	var restoring sync.WaitGroup
+	restoring.Go(func() {
+		for deadline.Sleep(ctx, restoreInterval) {
+			// A newer token is from a node that has taken over the domain.
+			if byDomain, err := t.load(ctx); err == nil && byDomain[domain].StoredAt.Before(token.StoredAt) {
+				_ = t.put(ctx, domain, token) // the next round tries again
+			}
+		}
+	})
+
+	return func() {
+		cancel()
+		restoring.Wait()
+	}, nil
+}
+
 // put lets all nodes answer a challenge for the domain.
 func (t *tokens) put(ctx context.Context, domain string, token storedToken) error {
 	if err := t.writing.acquire(ctx); err != nil {
@@ -77,7 +105,6 @@ func (t *tokens) put(ctx context.Context, domain string, token storedToken) erro
 		return err
 	}
 	maps.DeleteFunc(byDomain, func(_ string, old storedToken) bool { return time.Since(old.StoredAt) > tokenTime })
-	token.StoredAt = time.Now()
 	byDomain[domain] = token
 
 	text, err := json.Marshal(byDomain)

@@ -32,7 +32,7 @@ func (d *distant) newNode() *tokens { return newTokens(&store{values: d, locks: 
 
 func mustPut(t *testing.T, node *tokens, domain, token string) {
 	t.Helper()
-	if err := node.put(t.Context(), domain, storedToken{Token: token}); err != nil {
+	if err := node.put(t.Context(), domain, storedToken{Token: token, StoredAt: time.Now()}); err != nil {
 		t.Error(err)
 	}
 }
