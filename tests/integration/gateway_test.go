@@ -114,7 +114,7 @@ func TestUserRateLimitTellsClientsWhatIsLeft(t *testing.T) {
 		"X-Ratelimit-Remaining": "^2$",
 		"X-Ratelimit-Reset":     anHour,
 		"Ratelimit-Policy":      `^"user-hour";q=3;w=10800$`, // three tokens take three hours to refill
-		"Ratelimit":             `^"user-hour";r=2;t=3\d{3}$`,
+		"Ratelimit":             `^"user-hour";r=2;t=3\d{3};a=2;w=3\d{3}$`,
 		"Retry-After":           absent,
 	})
 

@@ -3,9 +3,11 @@ package limits
 import (
 	"bytes"
 	"cmp"
+	"iter"
 	"math"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/valyala/fasthttp"
@@ -16,11 +18,19 @@ import (
 // maxAutomaticRetry is the longest Retry-After for which an SDK should wait instead of reporting the 429.
 const maxAutomaticRetry = time.Minute
 
-// IsHeader reports whether name is one of the rate limit headers that [Reservations.SetHeaders] sets. name must be
+// The lists in RateLimit and RateLimit-Policy are built on the stack. Only longer ones than this allocate.
+const (
+	usualItems     = 8
+	usualItemBytes = 64
+)
+
+// IsHeader reports whether name is one of the rate limit headers that [Reservations.SetHeaders] replaces. name must be
 // normalized as fasthttp does it, such as X-Ratelimit-Limit.
 func IsHeader(name []byte) bool {
 	switch string(name) {
 	case "Ratelimit", "Ratelimit-Policy", "X-Ratelimit-Limit", "X-Ratelimit-Remaining", "X-Ratelimit-Reset":
+		return true
+	case "Ratelimit-Partition": // the gateway sends none, but an upstream's refers to the policies that are replaced
 		return true
 	}
 	return false
@@ -59,12 +69,13 @@ func (r *Reservations) IsUpstreamTighter(h *fasthttp.ResponseHeader) bool {
 		}
 	}
 
-	// RateLimit is a list such as "day";r=5;t=30. In draft 7, it is limit=10, remaining=5, reset=30.
-	isSeparator := func(c rune) bool { return c == ',' || c == ';' || c == ' ' }
+	// RateLimit is a list such as "day";a=5;w=30. Drafts 8 to 11 have r instead of a, and in draft 7, it is limit=10,
+	// remaining=5, reset=30.
 	for _, line := range h.PeekAll("Ratelimit") {
-		for _, param := range bytes.FieldsFunc(line, isSeparator) {
+		for param := range splitField(line) {
 			name, value, _ := bytes.Cut(param, []byte("="))
-			if (string(name) == "r" || string(name) == "remaining") && isTighter(value) {
+			isRemaining := string(name) == "a" || string(name) == "r" || string(name) == "remaining"
+			if isRemaining && isTighter(value) {
 				return true
 			}
 		}
@@ -72,9 +83,33 @@ func (r *Reservations) IsUpstreamTighter(h *fasthttp.ResponseHeader) bool {
 	return false
 }
 
+// splitField yields the members and the parameters of a structured field (RFC 9651). It does not split a quoted string,
+// so the name of a policy cannot pass for a parameter. Unlike a parser, it allocates nothing and tolerates mistakes.
+func splitField(line []byte) iter.Seq[[]byte] {
+	return func(yield func([]byte) bool) {
+		start := 0
+		isQuoted := false
+		for i := 0; i < len(line); i++ {
+			switch char := line[i]; {
+			case char == '"':
+				isQuoted = !isQuoted
+			case isQuoted && char == '\\':
+				i++ // the next character is escaped
+			case isQuoted:
+			case char == ',', char == ';', char == ' ', char == '\t':
+				if !yield(line[start:i]) {
+					return
+				}
+				start = i + 1
+			}
+		}
+		yield(line[start:])
+	}
+}
+
 // SetHeaders describes the limits of an admitted request, or the limit that has rejected it, in RateLimit and
-// RateLimit-Policy (draft-ietf-httpapi-ratelimit-headers). The X-RateLimit-* headers have room for only one limit, so
-// they describe the one that is nearest to empty. Clients read them as requests per time, so they describe a
+// RateLimit-Policy (draft-ietf-httpapi-ratelimit-headers-12). The X-RateLimit-* headers have room for only one limit,
+// so they describe the one that is nearest to empty. Clients read them as requests per time, so they describe a
 // concurrency limit only if that has rejected the request. A rejected request also gets Retry-After.
 //
 // If isUpstreamTighter is true, the upstream's headers stay as they are. SetHeaders then adds only RateLimit and
@@ -103,38 +138,28 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader, isUpstreamTighter 
 	}
 
 	// RateLimit-Policy and RateLimit are lists. Both get an item for each limit that has admitted the request.
-	var policyBuffer, stateBuffer [128]byte
-	policy := policyBuffer[:0]
-	state := stateBuffer[:0]
-	describe := func(l *limiter.Limit, remaining int, resetAfter time.Duration) {
-		if l.Scope != limiter.ScopeGlobal && l.IsEnforced() {
-			policy = appendPolicy(policy, l)
-			state = appendState(state, l, remaining, resetSeconds(l, remaining, resetAfter, 0))
-		}
-	}
+	var itemBuffer [usualItems]headerItem
+	items := itemBuffer[:0]
 	if d.Allowed {
-		for i := range r.login.attempts {
-			if login := &r.login.attempts[i].decision; login.Allowed {
-				describe(login.Limit, login.Remaining, login.ResetAfter)
-			}
-		}
-		for i := range r.list {
-			// A limit has two reservations if the user's plan has added to its cost. The later one is up to date.
-			taken := &r.list[i]
-			if indexOfLimit(r.list[i+1:], taken.Limit) < 0 {
-				describe(taken.Limit, taken.Remaining, taken.ResetAfter)
-			}
-		}
-		for _, permit := range r.permits {
-			describe(permit.Limit, permit.Remaining, 0)
-		}
+		items = r.appendAdmitting(items)
 	}
 
 	// If the lists are still empty, as they are after a rejection, they get one item for the limit in the decision.
 	reset := resetSeconds(d.Limit, d.Remaining, d.ResetAfter, d.RetryAfter)
-	if len(policy) == 0 {
-		policy = appendPolicy(policy, d.Limit)
-		state = appendState(state, d.Limit, d.Remaining, reset)
+	if len(items) == 0 {
+		window := reset
+		if !d.Allowed {
+			window = min(reset, ceilSeconds(d.RetryAfter)) // the draft wants no Retry-After before the window ends
+		}
+		items = append(items, headerItem{limit: d.Limit, remaining: d.Remaining, reset: reset, window: window})
+	}
+
+	var policyBuffer, stateBuffer [usualItems * usualItemBytes]byte
+	policy := policyBuffer[:0]
+	state := stateBuffer[:0]
+	for _, item := range items {
+		policy = appendPolicy(policy, item.limit)
+		state = appendState(state, item)
 	}
 
 	h.SetCanonical([]byte("Ratelimit-Policy"), policy)
@@ -148,6 +173,56 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader, isUpstreamTighter 
 	setNumber(h, "X-Ratelimit-Reset", reset)
 }
 
+// headerItem is what RateLimit and RateLimit-Policy say about one limit.
+type headerItem struct {
+	limit     *limiter.Limit
+	remaining int   // in tokens
+	reset     int64 // see [resetSeconds]
+	window    int64 // the seconds in which the client should use no more than the remaining tokens
+}
+
+// appendAdmitting appends an item for each limit that has admitted the request, in the order of their checks.
+func (r *Reservations) appendAdmitting(items []headerItem) []headerItem {
+	for i := range r.login.attempts {
+		if login := &r.login.attempts[i].decision; login.Allowed {
+			items = appendItem(items, login.Limit, login.Remaining, login.ResetAfter)
+		}
+	}
+
+	for i := range r.list {
+		// A limit has two reservations if the user's plan has added to its cost. The later one is up to date.
+		taken := &r.list[i]
+		if indexOfLimit(r.list[i+1:], taken.Limit) < 0 {
+			items = appendItem(items, taken.Limit, taken.Remaining, taken.ResetAfter)
+		}
+	}
+
+	for _, permit := range r.permits {
+		items = appendItem(items, permit.Limit, permit.Remaining, 0)
+	}
+	return items
+}
+
+// appendItem appends the item for a limit, unless clients must not see that limit. The draft forbids two items whose
+// names differ only in case, so of such limits, it keeps the one with fewer tokens left.
+func appendItem(items []headerItem, l *limiter.Limit, remaining int, untilFull time.Duration) []headerItem {
+	if l.Scope == limiter.ScopeGlobal || !l.IsEnforced() {
+		return items
+	}
+
+	reset := resetSeconds(l, remaining, untilFull, 0)
+	item := headerItem{limit: l, remaining: remaining, reset: reset, window: reset}
+
+	i := slices.IndexFunc(items, func(other headerItem) bool { return strings.EqualFold(other.limit.Name, l.Name) })
+	if i < 0 {
+		return append(items, item)
+	}
+	if remaining < items[i].remaining {
+		items[i] = item
+	}
+	return items
+}
+
 // resetSeconds returns the time until a bucket is full again. For an empty token bucket, it returns the time until the
 // client gets more tokens instead.
 func resetSeconds(l *limiter.Limit, remaining int, untilFull, retryAfter time.Duration) int64 {
@@ -158,12 +233,25 @@ func resetSeconds(l *limiter.Limit, remaining int, untilFull, retryAfter time.Du
 	return ceilSeconds(untilFull)
 }
 
-// appendPolicy appends an item such as "user";q=150;w=2. The window w is omitted if the limit has none of fixed length.
+// appendPolicy appends an item such as "user";q=150;w=2. The unit qu is omitted for requests, which are the default,
+// and for costs such as milliseconds, for which the draft has no unit.
 func appendPolicy(list []byte, l *limiter.Limit) []byte {
-	const secondsPerDay = 86_400
-
 	list = appendName(list, l)
 	list = appendParam(list, ";q=", int64(l.Capacity))
+	list = appendPolicyWindow(list, l)
+
+	switch {
+	case l.Kind == limiter.Concurrency:
+		return append(list, `;qu="concurrent-requests"`...)
+	case l.CostFrom == "bytes":
+		return append(list, `;qu="content-bytes"`...)
+	}
+	return list
+}
+
+// appendPolicyWindow appends the parameter w of a policy, unless the limit has no window of fixed length.
+func appendPolicyWindow(list []byte, l *limiter.Limit) []byte {
+	const secondsPerDay = 86_400
 
 	switch {
 	case l.Kind == limiter.TokenBucket && l.Rate == 0:
@@ -180,11 +268,14 @@ func appendPolicy(list []byte, l *limiter.Limit) []byte {
 	return list
 }
 
-// appendState appends an item such as "user";r=149;t=1.
-func appendState(list []byte, l *limiter.Limit, remaining int, reset int64) []byte {
-	list = appendName(list, l)
-	list = appendParam(list, ";r=", int64(remaining))
-	return appendParam(list, ";t=", reset)
+// appendState appends an item such as "user";r=149;t=1;a=149;w=1. Draft 12 has renamed r and t to a and w. Clients
+// ignore parameters that they do not know, so both pairs serve the clients of drafts 8 to 12.
+func appendState(list []byte, item headerItem) []byte {
+	list = appendName(list, item.limit)
+	list = appendParam(list, ";r=", int64(item.remaining))
+	list = appendParam(list, ";t=", item.reset)
+	list = appendParam(list, ";a=", int64(item.remaining))
+	return appendParam(list, ";w=", item.window)
 }
 
 // appendName begins the next item of a list with the quoted name of a limit.

@@ -117,6 +117,12 @@ func TestRateLimitHeadersDescribeTheBucket(t *testing.T) {
 				t.Errorf("got %+v, want %+v", got, test.want)
 			}
 
+			got.remaining = parameter(t, header.Peek("RateLimit"), "a")
+			got.reset = parameter(t, header.Peek("RateLimit"), "w")
+			if got != test.want {
+				t.Errorf("with the parameters of draft 12, got %+v, want %+v", got, test.want)
+			}
+
 			for name, want := range map[string]string{
 				"X-RateLimit-Limit":     strconv.FormatInt(test.want.quota, 10),
 				"X-RateLimit-Remaining": strconv.FormatInt(test.want.remaining, 10),
@@ -128,6 +134,53 @@ func TestRateLimitHeadersDescribeTheBucket(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// A client that obeys RateLimit must not wait longer than Retry-After says.
+func TestWindowOfARejectionEndsWithRetryAfter(t *testing.T) {
+	t.Parallel()
+	limit := &limiter.Limit{Name: "tokens", Scope: limiter.ScopeUser, Rate: 1, Capacity: 100, Period: time.Second}
+
+	// The request costs 10 tokens.
+	header := headersFor(limiter.Decision{
+		Limit:      limit,
+		Source:     limiter.SourceRedis,
+		Remaining:  4,
+		RetryAfter: 6 * time.Second,
+		ResetAfter: 96 * time.Second,
+	})
+
+	if got, want := string(header.Peek("RateLimit")), `"tokens";r=4;t=96;a=4;w=6`; got != want {
+		t.Errorf("got RateLimit: %s, want %s", got, want)
+	}
+}
+
+func TestHeadersOfSeveralLimitsAllocateNothing(t *testing.T) {
+	var reservations Reservations
+	for _, name := range []string{"ip", "user-minute", "user-quota-day", "user-quota-month", "team-quota-month"} {
+		limit := &limiter.Limit{
+			ID:       name,
+			Name:     name,
+			Scope:    limiter.ScopeUser,
+			Kind:     limiter.Quota,
+			Window:   limiter.Week,
+			Capacity: 1e9,
+			CostFrom: "bytes",
+		}
+		reservations.Decision = limiter.Decision{Allowed: true, Limit: limit, Source: limiter.SourceRedis}
+		reservations.list = append(reservations.list,
+			limiter.Reservation{Limit: limit, Remaining: 1e8, ResetAfter: 100 * time.Hour})
+	}
+	var header fasthttp.ResponseHeader
+
+	allocations := testing.AllocsPerRun(100, func() {
+		header.Set("RateLimit", `"day";a=500;w=30, "month";r=9000;t=60`)
+		reservations.SetHeaders(&header, reservations.IsUpstreamTighter(&header))
+	})
+
+	if allocations != 0 {
+		t.Errorf("got %v allocations, want none", allocations)
 	}
 }
 

@@ -162,8 +162,10 @@ func headerComponents() map[string]any {
 		"WWW-Authenticate": optional("string",
 			"How to authenticate (RFC 6750); missing if the client address is not allowed"),
 
-		"RateLimit":        optional("string", `"NAME";r=REMAINING;t=SECONDS, of the bucket nearest to its limit`),
-		"RateLimit-Policy": optional("string", `"NAME";q=BURST;w=SECONDS`),
+		"RateLimit": optional("string",
+			`"NAME";r=REMAINING;t=SECONDS;a=REMAINING;w=SECONDS for each limit (IETF drafts 8 to 12)`),
+		"RateLimit-Policy": optional("string",
+			`"NAME";q=BURST;w=SECONDS for each limit, with the unit qu for bytes and concurrent requests`),
 
 		"X-RateLimit-Limit":     optional("integer", "Requests that the bucket holds"),
 		"X-RateLimit-Remaining": optional("integer", "Requests left in the bucket"),

@@ -70,7 +70,7 @@ routes:
 	nodetest.CheckHeaders(t, "a first request", resp.Header, map[string]string{
 		"RateLimit-Policy": `"user-day";q=4;w=345600, "user-quota-day";q=5;w=86400`,
 	})
-	want := regexp.MustCompile(`^"user-day";r=3;t=\d+, "user-quota-day";r=4;t=`)
+	want := regexp.MustCompile(`^"user-day";r=3;t=\d+;a=3;w=\d+, "user-quota-day";r=4;t=`)
 	if got := resp.Header.Get("RateLimit"); !want.MatchString(got) {
 		t.Errorf("got RateLimit: %s, want it to match %s", got, want)
 	}

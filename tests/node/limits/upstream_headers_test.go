@@ -12,8 +12,8 @@ import (
 // upstream's headers stay if they report fewer, or if they come with a 429 and a valid count.
 func TestTighterLimitOfUpstreamIsKept(t *testing.T) {
 	t.Parallel()
-	type headers = map[string]string  // "|" separates the lines of a header, and "" is a missing one
-	const ownState = `"ip";r=149;t=1` // t is the seconds until the bucket is full, rounded up
+	type headers = map[string]string            // "|" separates the lines of a header, and "" is a missing one
+	const ownState = `"ip";r=149;t=1;a=149;w=1` // t and w are the seconds until the bucket is full, rounded up
 	own := headers{"X-RateLimit-Limit": "150", "X-RateLimit-Remaining": "149", "RateLimit": ownState}
 	const list = `"month";r=9000|"day";r=900, "ip"; r=5;t=30`
 
@@ -72,6 +72,36 @@ func TestTighterLimitOfUpstreamIsKept(t *testing.T) {
 			status:     200,
 			ofUpstream: headers{"RateLimit": list},
 			want:       headers{"RateLimit": list, "RateLimit-Policy": "", "X-RateLimit-Remaining": ""},
+		},
+		{
+			name:       "draft 12",
+			status:     200,
+			ofUpstream: headers{"RateLimit": `"day";a=0;w=30`},
+			want:       headers{"RateLimit": `"day";a=0;w=30`, "RateLimit-Policy": "", "X-RateLimit-Remaining": ""},
+		},
+		{
+			name:       "draft 12 with tokens as names, a partition key and a cost",
+			status:     200,
+			ofUpstream: headers{"RateLimit": "month;a=9000,day;pk=:YW5uYQ==:;a=5;c=2"},
+			want:       headers{"RateLimit": "month;a=9000,day;pk=:YW5uYQ==:;a=5;c=2"},
+		},
+		{
+			name:       "draft 12 and looser",
+			status:     200,
+			ofUpstream: headers{"RateLimit": `a;a=500;w=1;c=1`},
+			want:       own,
+		},
+		{
+			name:       "the partitions of a replaced policy",
+			status:     200,
+			ofUpstream: headers{"RateLimit": `"ip";a=500`, "RateLimit-Partition": `"ip";method`},
+			want:       headers{"RateLimit": ownState, "RateLimit-Partition": ""},
+		},
+		{
+			name:       "a name that looks like parameters",
+			status:     200,
+			ofUpstream: headers{"RateLimit": `"x\";a=0;r=0;y";a=500`},
+			want:       own,
 		},
 		{
 			// This case and the next use older drafts of the IETF's RateLimit headers.

@@ -64,7 +64,7 @@ func TestZeroAdmitsNothing(t *testing.T) {
 		{
 			keys:       `rate: 5, per: hour, wait_ms: 600000, cost: 2, cost_from: bytes`,
 			wantCode:   "rate-limited",
-			wantPolicy: `"calls";q=0;w=3600`,
+			wantPolicy: `"calls";q=0;w=3600;qu="content-bytes"`,
 			wantRetry:  "3600",
 		},
 		{
@@ -82,7 +82,7 @@ func TestZeroAdmitsNothing(t *testing.T) {
 		{
 			keys:       `concurrency: 5, wait_ms: 600000`,
 			wantCode:   "concurrency-exceeded",
-			wantPolicy: `"calls";q=0`,
+			wantPolicy: `"calls";q=0;qu="concurrent-requests"`,
 			wantRetry:  "60",
 		},
 	}
@@ -96,7 +96,7 @@ func TestZeroAdmitsNothing(t *testing.T) {
 				resp.CheckProblem(t, 429, test.wantCode)
 				nodetest.CheckHeaders(t, fmt.Sprint(caller), resp.Header, map[string]string{
 					"RateLimit-Policy":      test.wantPolicy,
-					"RateLimit":             `"calls";r=0;t=` + wantRetry,
+					"RateLimit":             `"calls";r=0;t=` + wantRetry + ";a=0;w=" + wantRetry,
 					"X-RateLimit-Limit":     "0",
 					"X-RateLimit-Remaining": "0",
 					"Retry-After":           wantRetry,

@@ -162,7 +162,7 @@ routes:
 	}
 	nodetest.CheckHeaders(t, "the 429", resp.Header, headerValues{
 		"RateLimit-Policy":  `"user-day";q=3;w=259200`, // the burst refills in three days
-		"RateLimit":         `"user-day";r=0;t=` + retryAfter,
+		"RateLimit":         `"user-day";r=0;t=` + retryAfter + ";a=0;w=" + retryAfter,
 		"X-RateLimit-Limit": "3",
 	})
 }
