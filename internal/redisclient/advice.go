@@ -64,6 +64,8 @@ func (c *Client) Advice(err error) string {
 		return "if the server is a sentinel, set redis.mode to sentinel; " +
 			"otherwise it or its proxy lacks a command that docs/operate/redis.md lists: " +
 			"enable the command, or connect to Redis directly"
+	case has("certificate is valid for", "certificate is not valid for any names", "doesn't contain any ip sans"):
+		return "connect to a host name that the server's certificate has, or write that name in redis.tls.server_name"
 	case errors.Is(err, errNoTLS):
 		return "unless Redis hangs, this port has no TLS: use its TLS port, or redis:// and no redis.tls"
 	case errors.Is(err, errClosedWithoutReply):

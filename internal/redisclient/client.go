@@ -124,6 +124,7 @@ func newClient(
 	d := &dialer{
 		open:       dial,
 		encryption: encryption,
+		hostNames:  cfg.hostNames(),
 		timeout:    cfg.dialTimeout(),
 		resolver:   resolver,
 		generation: new(atomic.Int64),
@@ -250,6 +251,7 @@ func connect(cfg Config, d *dialer) redis.UniversalClient {
 type dialer struct {
 	open       DialFunc      // opens a connection without TLS
 	encryption *tls.Config   // nil without TLS
+	hostNames  []string      // see [Config.hostNames]
 	timeout    time.Duration // see [Config.dialTimeout]
 	resolver   *dns.Resolver
 	generation *atomic.Int64 // see [Client]
@@ -304,11 +306,7 @@ func (d *dialer) totalTimeout() time.Duration { return staleDNSDelay + 2*d.timeo
 
 // startTLS runs the TLS handshake on a new connection to addr. If that fails, it closes the connection.
 func (d *dialer) startTLS(ctx context.Context, conn net.Conn, addr string) (net.Conn, error) {
-	config := d.encryption.Clone()
-	if config.ServerName == "" {
-		config.ServerName, _, _ = net.SplitHostPort(addr)
-	}
-	encrypted := tls.Client(conn, config)
+	encrypted := tls.Client(conn, d.tlsConfigFor(addr))
 
 	ctx, cancel := withTimeout(ctx, d.timeout, d.lag)
 	defer cancel()
@@ -416,7 +414,8 @@ type TLSConfig struct {
 	CertFile string `yaml:"cert_file" is:"file watched"`
 	// KeyFile is a PEM file with the private key for CertFile.
 	KeyFile string `yaml:"key_file" is:"file watched"`
-	// ServerName is the name to expect in the server's certificate. It defaults to the host in the address.
+	// ServerName is the name to expect in the server's certificate. It defaults to the host in the address. A
+	// server that is announced by its IP address may also have a configured host name instead.
 	ServerName string `yaml:"server_name"`
 }
 

@@ -19,6 +19,12 @@ import (
 // clients can use it. It expires in 24 hours.
 func WriteCertificate(tb testing.TB, dir, name string) (certFile, keyFile string) {
 	tb.Helper()
+	return WriteCertificateFor(tb, dir, name, net.IPv4(127, 0, 0, 1))
+}
+
+// WriteCertificateFor is like [WriteCertificate], but the certificate has only these IP addresses besides the name.
+func WriteCertificateFor(tb testing.TB, dir, name string, ips ...net.IP) (certFile, keyFile string) {
+	tb.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		tb.Fatal(err)
@@ -28,7 +34,7 @@ func WriteCertificate(tb testing.TB, dir, name string) (certFile, keyFile string
 		SerialNumber:          big.NewInt(1),
 		Subject:               pkix.Name{CommonName: name},
 		DNSNames:              []string{name},
-		IPAddresses:           []net.IP{net.IPv4(127, 0, 0, 1)},
+		IPAddresses:           ips,
 		NotAfter:              time.Now().Add(24 * time.Hour),
 		IsCA:                  true,
 		BasicConstraintsValid: true,
