@@ -43,7 +43,7 @@ type Config struct {
 	// Audience lists the accepted values of the aud claim. If it is empty, the claim is not checked.
 	Audience []string `yaml:"audience" is:"single restriction grant placeholder" needs:"secret or public_key_file or jwks_url"`
 	// Algorithms lists the accepted signature algorithms: HS256, HS384, HS512, RS256, RS384, RS512,
-	// PS256, PS384, PS512, ES256, ES384, ES512, EdDSA.
+	// PS256, PS384, PS512, ES256, ES384, ES512, EdDSA. Ed25519 is another name for EdDSA.
 	Algorithms []string `yaml:"algorithms" needs:"secret or public_key_file or jwks_url"`
 	// LeewayS is the tolerated clock difference for exp, nbf and iat in seconds, 0 to 300.
 	LeewayS int `yaml:"leeway_s" needs:"secret or public_key_file or jwks_url"`
@@ -103,6 +103,15 @@ func (c Config) problems() []error {
 	return append(problems, c.forwardProblems()...)
 }
 
+// canonicalAlgorithms returns Algorithms with the names that [keys.CanonicalAlgorithm] gives them.
+func (c Config) canonicalAlgorithms() []string {
+	names := make([]string, len(c.Algorithms))
+	for i, name := range c.Algorithms {
+		names[i] = keys.CanonicalAlgorithm(name)
+	}
+	return names
+}
+
 func (c Config) algorithmProblems() []error {
 	if len(c.Algorithms) == 0 {
 		return []error{check.Errorf("algorithms", "must list at least one, allowed: %s, got none",
@@ -111,7 +120,7 @@ func (c Config) algorithmProblems() []error {
 
 	var problems []error
 	for i, name := range c.Algorithms {
-		if !slices.Contains(keys.Algorithms(), name) {
+		if !slices.Contains(keys.Algorithms(), keys.CanonicalAlgorithm(name)) {
 			problems = append(problems, check.Errorf(fmt.Sprintf("algorithms[%d]", i), "must be one of %s, got %q",
 				strings.Join(keys.Algorithms(), ", "), name))
 		}

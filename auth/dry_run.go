@@ -62,7 +62,7 @@ func (d *DryRun) verify(v *Verifier, token string) (Principal, error) {
 	}
 
 	if issuer, err := v.issuerOf(token); err == nil && d.IsOffline {
-		parsed, err := issuer.parser.ParseWithClaims(token, &rawClaims{}, issuer.keysFor)
+		parsed, err := issuer.parse(token, issuer.keysFor)
 		if errors.Is(err, keys.ErrUnavailable) {
 			d.SkippedSignature = true
 			claims, err := issuer.validate(parsed)

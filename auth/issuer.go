@@ -57,7 +57,7 @@ func newIssuer(c Config, path string, sources keys.Sources, now func() time.Time
 
 func parserOptions(c Config, leeway time.Duration, now func() time.Time) []jwt.ParserOption {
 	options := []jwt.ParserOption{
-		jwt.WithValidMethods(c.Algorithms),
+		jwt.WithValidMethods(c.canonicalAlgorithms()),
 		jwt.WithExpirationRequired(),
 		jwt.WithIssuedAt(),
 		jwt.WithLeeway(leeway),
@@ -86,7 +86,7 @@ func (v *Verifier) issuerOf(token string) (*issuer, error) {
 	}
 
 	claims := &rawClaims{}
-	if _, _, err := jwt.NewParser().ParseUnverified(token, claims); err != nil {
+	if err := parseUnverified(token, claims); err != nil {
 		return nil, err
 	}
 	name, err := claims.GetIssuer()
@@ -109,12 +109,12 @@ func (v *Verifier) issuerOf(token string) (*issuer, error) {
 func (i *issuer) verifySignature(token string) (*jwt.Token, error) {
 	generation := i.sources.Generation()
 	needsPublicKey := false
-	keysFor := func(token *jwt.Token) (any, error) {
+	keysFor := func(token *jwt.Token) (jwt.VerificationKeySet, error) {
 		needsPublicKey = keys.IsAsymmetric(token.Method.Alg())
 		return i.keysFor(token)
 	}
 
-	parsed, err := i.parser.ParseWithClaims(token, &rawClaims{}, keysFor)
+	parsed, err := i.parse(token, keysFor)
 	if !needsPublicKey || !isUnverified(err) {
 		return parsed, err
 	}
@@ -123,7 +123,7 @@ func (i *issuer) verifySignature(token string) (*jwt.Token, error) {
 	if i.sources.Generation() == generation {
 		return parsed, err
 	}
-	return i.parser.ParseWithClaims(token, &rawClaims{}, keysFor)
+	return i.parse(token, keysFor)
 }
 
 // validate decodes and checks the claims of a token from [issuer.verifySignature]. It also returns invalid claims.
@@ -147,23 +147,23 @@ func isUnverified(err error) bool {
 }
 
 // keysFor returns the keys that match the algorithm and kid of a token.
-func (i *issuer) keysFor(token *jwt.Token) (any, error) {
+func (i *issuer) keysFor(token *jwt.Token) (jwt.VerificationKeySet, error) {
 	algorithm := token.Method.Alg()
 	id, isText := token.Header["kid"].(string)
 	if _, given := token.Header["kid"]; given && !isText {
-		return nil, errors.New("kid is not a string")
+		return jwt.VerificationKeySet{}, errors.New("kid is not a string")
 	}
 
 	if !keys.IsAsymmetric(algorithm) {
 		if len(i.secrets.Keys) == 0 {
-			return nil, keys.ErrNoKey
+			return jwt.VerificationKeySet{}, keys.ErrNoKey
 		}
 		return i.secrets, nil
 	}
 
 	found, err := i.sources.Find(algorithm, id)
 	if err != nil {
-		return nil, err
+		return jwt.VerificationKeySet{}, err
 	}
 
 	set := jwt.VerificationKeySet{Keys: make([]jwt.VerificationKey, len(found))}

@@ -40,7 +40,7 @@ func newIssuerSettings(c Config, path string) issuerSettings {
 	}
 
 	return issuerSettings{
-		accepted:   c.Algorithms,
+		accepted:   c.canonicalAlgorithms(),
 		algorithms: describe("algorithms", "is ["+strings.Join(c.Algorithms, ", ")+"]"),
 		secrets:    describe("secret", secrets),
 		publicKeys: publicKeys,

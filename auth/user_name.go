@@ -5,8 +5,6 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/golang-jwt/jwt/v5"
-
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -60,6 +58,5 @@ func IsJWT(text string) bool {
 		return false
 	}
 
-	_, _, err := jwt.NewParser().ParseUnverified(token, &rawClaims{})
-	return err == nil
+	return parseUnverified(token, &rawClaims{}) == nil
 }

@@ -50,10 +50,19 @@ func Algorithms() []string {
 	return all
 }
 
+// CanonicalAlgorithm returns the name that this package uses for an algorithm. RFC 9864 has given EdDSA with the curve
+// Ed25519 the name Ed25519. No other curve of EdDSA is supported, so the two names mean the same.
+func CanonicalAlgorithm(name string) string {
+	if name == "Ed25519" {
+		return "EdDSA"
+	}
+	return name
+}
+
 // familyOf returns the family of an algorithm, or familyNone if it is not supported.
 func familyOf(algorithm string) family {
 	for f := familyHMAC; f <= familyEd25519; f++ {
-		if slices.Contains(f.algorithms(), algorithm) {
+		if slices.Contains(f.algorithms(), CanonicalAlgorithm(algorithm)) {
 			return f
 		}
 	}
