@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/valyala/fasthttp"
 
@@ -131,10 +132,30 @@ func (r *Writer) bearerChallenge(p *problem.Problem) string {
 		text += `, error="insufficient_scope"`
 	}
 
-	if r.route != nil && r.route.Config.ResourceMetadata != "" {
-		text += `, resource_metadata="` + r.route.Config.ResourceMetadata + `"`
+	if r.route == nil {
+		return text
+	}
+	if required := r.route.Config.Require; required != nil {
+		text += scopeParameter(required.Scope)
+	}
+	if url := r.route.Config.ResourceMetadata; url != "" {
+		text += `, resource_metadata="` + url + `"`
 	}
 	return text
+}
+
+// scopeParameter returns the parameter of a challenge that tells an OAuth client which scopes to ask for, with its
+// leading comma. It returns "" if there are no scopes, or if a header cannot hold them.
+func scopeParameter(scopes string) string {
+	scopes = strings.Join(strings.Fields(scopes), " ") // the configuration may separate them by any white space
+	if scopes == "" || strings.ContainsFunc(scopes, unicode.IsControl) {
+		return ""
+	}
+
+	// OAuth allows neither character in a scope, but require.scope does.
+	scopes = strings.ReplaceAll(scopes, `\`, `\\`)
+	scopes = strings.ReplaceAll(scopes, `"`, `\"`)
+	return `, scope="` + scopes + `"`
 }
 
 // ShortenError replaces the body that SetError has written with the short built-in JSON. It is used when there is no
