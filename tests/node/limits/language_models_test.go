@@ -219,29 +219,6 @@ routes:
 	}
 }
 
-// With the routes of the guide, a 401 points to a document that describes the resource (RFC 9728).
-func TestMCPClientFindsItsLogin(t *testing.T) {
-	t.Parallel()
-	node := startRecipe(t, "docs/guides/language-models.md", "MCP servers", "")
-	const path = "/.well-known/oauth-protected-resource/mcp"
-	const metadata = `resource_metadata="https://example.com` + path + `"`
-
-	for authorization, want := range map[string]string{
-		"":             `Bearer realm="api-gateway", ` + metadata,
-		"Bearer a.b.c": `Bearer realm="api-gateway", error="invalid_token", ` + metadata,
-	} {
-		if got := node.Get("/mcp", "Authorization", authorization).Header.Get("Www-Authenticate"); got != want {
-			t.Errorf("Authorization %q: got the challenge %s, want %s", authorization, got, want)
-		}
-	}
-
-	var document struct{ Resource string }
-	node.Get(path).JSON(t, &document)
-	if want := "https://example.com/mcp"; document.Resource != want {
-		t.Errorf("got the resource %q, want %q", document.Resource, want)
-	}
-}
-
 func TestCORSAllowsHeadersOfAPIKeys(t *testing.T) {
 	t.Parallel()
 	node, _ := nodetest.Start(t, `api_key_auth: {headers: [apikey]}

@@ -15,13 +15,19 @@ import (
 // startRecipe runs the first routes below a heading of a guide. The clock stands still, so no rate refills.
 func startRecipe(t *testing.T, guide, heading, sections string) *harness.Node {
 	t.Helper()
+	return startRecipeWith(t, harness.StartUpstream(t), guide, heading, sections)
+}
+
+// startRecipeWith is like startRecipe, with a given upstream for all routes.
+func startRecipeWith(t *testing.T, upstream *harness.Upstream, guide, heading, sections string) *harness.Node {
+	t.Helper()
 	page, err := os.ReadFile(harness.Path(guide))
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	routes := regexp.MustCompile("(?s)# " + heading + ".*?\n(routes:.*?)```").FindStringSubmatch(string(page))[1]
-	routes = regexp.MustCompile(`http://\w+:8080`).ReplaceAllString(routes, harness.StartUpstream(t).URL)
+	routes = regexp.MustCompile(`http://\w+:8080`).ReplaceAllString(routes, upstream.URL)
 
 	now := time.Now()
 	return harness.StartWithClock(t, nodetest.ConfigFile(routes+sections), func() time.Time { return now })
@@ -61,7 +67,7 @@ func TestRecipeForMCPHoldsWithAnyToolName(t *testing.T) {
 		"invented-names": func(call int) []string { return []string{"Mcp-Name", fmt.Sprint("tool", call)} },
 		"older-client":   func(int) []string { return nil },
 	} {
-		token := nodetest.TokenWith(t, map[string]any{"sub": user})
+		token := nodetest.TokenWith(t, map[string]any{"sub": user, "scope": "mcp:tools"})
 
 		served := 0
 		for call := range 60 { // any number above 20; the clock stands still
