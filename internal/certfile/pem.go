@@ -5,6 +5,8 @@ import (
 	"errors"
 	"regexp"
 	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/textfile"
 )
 
 const (
@@ -25,6 +27,8 @@ var (
 	errInvalid = errors.New("is invalid PEM: a part of it is missing or damaged; copy the file again")
 	errDER     = errors.New("is binary DER, not PEM; convert a certificate with `openssl x509 -inform DER -in FILE`, " +
 		"and a key with `openssl pkey -inform DER -in FILE`")
+	errEncoding = errors.New("is in another encoding than the start of the file, or in UTF-16 without a byte order " +
+		"mark; save each part as UTF-8")
 	errPKCS12 = errors.New("is binary PKCS#12 (.p12 or .pfx), not PEM; " +
 		"convert it with `openssl pkcs12 -nodes -in FILE`")
 )
@@ -85,17 +89,10 @@ func Blocks(file []byte) []Block {
 	return blocks
 }
 
-// decodeText returns the text of a file without byte order marks. Concatenated files can have several, and can mix
-// encodings.
+// decodeText returns the text of a file without byte order marks, of which concatenated files can have several.
 func decodeText(file []byte) string {
-	text := string(file)
-
-	// Windows PowerShell writes UTF-16 when output is redirected to a file. PEM is ASCII, for which UTF-16 only adds a
-	// zero byte to each character.
-	if strings.Contains(text, "-\x00-\x00-") {
-		text = strings.NewReplacer("\xff\xfe", "", "\xfe\xff", "", "\x00", "").Replace(text)
-	}
-	return strings.ReplaceAll(text, "\ufeff", "")
+	text := textfile.WithLF(textfile.Decode(file))
+	return strings.ReplaceAll(string(text), "\ufeff", "")
 }
 
 // decodeBlock decodes the text from a BEGIN line to an END line.
@@ -123,6 +120,11 @@ func findRemains(text string, line int) []Block {
 
 	var remains []Block
 	for current := range strings.Lines(text) {
+		// These are the dashes of a marker in UTF-16 that is read as UTF-8, and the other way round.
+		if strings.Contains(current, "-\x00-\x00-") || strings.Contains(current, "\u2d2d\u2d2d") {
+			return append(remains, Block{Line: line, Err: errEncoding})
+		}
+
 		marker := strings.TrimSpace(current)
 		isCutMarker := strings.HasPrefix(marker, "-----B") && strings.HasPrefix(beginMarker, marker)
 		if (isCutMarker && strings.HasSuffix(current, "\n")) || strings.Contains(current, endMarker) {

@@ -8,9 +8,10 @@ import (
 	"encoding/asn1"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/textfile"
 )
 
 // errNotAFileName replaces the errors that would print the name of a file, which in this case may be a private key.
@@ -112,7 +113,7 @@ func readKeyPair(certFile, keyFile string) (*tls.Certificate, error) {
 
 // readBlocks returns the blocks of a file, or an error if any cannot be read. Errors call the file by its description.
 func readBlocks(file, description string) ([]Block, error) {
-	text, err := os.ReadFile(file)
+	text, err := textfile.Read(file)
 	if err != nil {
 		return nil, err
 	}

@@ -7,6 +7,7 @@ import (
 	"crypto/x509/pkix"
 	"encoding/binary"
 	"encoding/pem"
+	"errors"
 	"math/big"
 	"os"
 	"path/filepath"
@@ -64,6 +65,22 @@ func toUTF16(text string) string {
 	return string(testutil.Must(binary.Append(nil, binary.LittleEndian, utf16.Encode([]rune(bom+text)))))
 }
 
+// A part in another encoding has no marker that could be found, so its certificate would be dropped silently.
+func TestMixedEncodingsAreRefused(t *testing.T) {
+	t.Parallel()
+	const block = "-----BEGIN A-----\nAAAA\n-----END A-----\n"
+
+	for name, text := range map[string]string{
+		"UTF-8 after UTF-16": toUTF16(block) + block,
+		"UTF-16 after UTF-8": block + toUTF16(block),
+	} {
+		blocks := Blocks([]byte(text))
+		if len(blocks) != 2 || !errors.Is(blocks[1].Err, errEncoding) {
+			t.Errorf("%s: got %+v, want a second block that names the encoding", name, blocks)
+		}
+	}
+}
+
 func withoutLine(text string, index int) string {
 	return strings.Join(slices.Delete(strings.SplitAfter(text, "\n"), index, index+1), "")
 }
@@ -101,7 +118,8 @@ func TestFilesAsPeopleSaveThemGiveTheCleanResult(t *testing.T) {
 		"a BOM before a later block":    s.leaf + bom + s.intermediate + bom + s.key,
 		"CRLF":                          strings.ReplaceAll(clean, "\n", "\r\n"),
 		"UTF-16 from PowerShell":        toUTF16(strings.ReplaceAll(clean, "\n", "\r\n")),
-		"UTF-16 and UTF-8 in one file":  toUTF16(s.leaf) + s.intermediate + toUTF16(s.key),
+		"several files in UTF-16":       toUTF16(s.leaf) + toUTF16(s.intermediate) + toUTF16(s.key),
+		"CR":                            strings.ReplaceAll(clean, "\n", "\r"),
 		"text between the blocks":       attributes + s.leaf + attributes + s.intermediate + s.key + "-----\n",
 		"EC PARAMETERS":                 parameters + sec1Key + s.leaf + s.intermediate,
 		"no line break between blocks":  strings.TrimSpace(s.leaf) + strings.TrimSpace(s.intermediate) + s.key,
