@@ -15,6 +15,7 @@ import (
 	"github.com/MicahParks/jwkset"
 
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
+	"github.com/go-api-gateway-pro/gateway/internal/textfile"
 )
 
 // maxKeyFileBytes limits the size of key files and JWKS responses. A key with its certificate takes about 2 KiB, so
@@ -79,11 +80,16 @@ func readLimited(r io.Reader) ([]byte, error) {
 // parseJWKS parses a JSON Web Key Set (RFC 7517). It skips keys for other purposes. A weak, private or incomplete key
 // does not affect the others (section 5), so parseJWKS can return both keys and an error that says why some are
 // missing.
-func parseJWKS(text []byte) ([]key, error) {
+func parseJWKS(data []byte) ([]key, error) {
+	text := textfile.Decode(data)
+
 	var set struct {
 		Keys []json.RawMessage `json:"keys"`
 	}
 	if err := json.Unmarshal(text, &set); err != nil {
+		if _, err := textfile.Text(text); err != nil {
+			return nil, fmt.Errorf("is not a JSON Web Key Set: %w", err)
+		}
 		return nil, errors.New("is not a JSON Web Key Set")
 	}
 	if len(set.Keys) > maxJWKSKeys {

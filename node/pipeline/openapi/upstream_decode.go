@@ -6,9 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/textfile"
 )
 
 const (
@@ -46,7 +47,9 @@ func pick(value any, keys ...string) object {
 }
 
 // decode decodes an untrusted document in JSON or YAML.
-func decode(text []byte) (object, error) {
+func decode(data []byte) (object, error) {
+	text := textfile.Decode(data)
+
 	// The parsers have no limit on tokens, and cannot be stopped halfway.
 	if estimateTokens(text) > maxTokens {
 		return nil, errTooComplex
@@ -76,10 +79,15 @@ func decodeJSON(text []byte) (object, error) {
 }
 
 func decodeYAML(text []byte) (object, error) {
+	text, err := textfile.Text(text)
+	if err != nil {
+		return nil, fmt.Errorf("the document %w", err)
+	}
+
 	// A %TAG directive defines a prefix that the parser copies into every node that uses it, so a small document could
-	// take a lot of memory. The search for it only works in UTF-8, and the parser would also accept UTF-16.
-	if !utf8.Valid(text) || bytes.Contains(text, []byte("%TAG")) {
-		return nil, errors.New("the document must be JSON or YAML in UTF-8, without a TAG directive")
+	// take a lot of memory.
+	if bytes.Contains(text, []byte("%TAG")) {
+		return nil, errors.New("the document must be JSON or YAML without a TAG directive")
 	}
 
 	var root yaml.Node
