@@ -11,11 +11,10 @@
 package strictyaml
 
 import (
-	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"math"
 	"path/filepath"
@@ -30,10 +29,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
-
-// maxNodes limits the YAML nodes of a file, counting each use of an alias. Otherwise, a few lines of nested aliases
-// could exhaust the memory.
-const maxNodes = 1_000_000
 
 // defaulter is implemented by list elements and optional sections with defaults.
 type defaulter interface{ SetDefaults() }
@@ -57,74 +52,47 @@ type Options struct {
 	Advice map[string]string
 	// CheckText, if set, can reject the text of a key as it is written, before its variables are expanded.
 	CheckText func(key Key, text string) error
+	// CheckValue, if set, can reject the text of a key after its variables are expanded.
+	CheckValue func(key Key, value string) error
 }
 
 // decoder decodes a YAML document and collects all problems instead of stopping at the first.
 type decoder struct {
 	*Document
 	options Options
-	secrets []*yaml.Node // values that must not be quoted in errors
-	nodes   int          // number of nodes decoded so far
-	key     Key          // key of the value that is being decoded
+	secrets map[*yaml.Node]bool // values that must not be quoted in errors
+	escaped map[*yaml.Node]bool // see [File]
+	key     Key                 // key of the value that is being decoded
 	errs    []error
+
+	// isDeferred is true for a [Deferred] value, in which any text may be prose or a secret.
+	isDeferred bool
 }
 
 func newDecoder(document *Document, options Options) *decoder {
 	if options.Lookup == nil {
 		options.Lookup = func(string) (string, bool) { return "", false }
 	}
-	return &decoder{Document: document, options: options}
+	return &decoder{Document: document, options: options, secrets: map[*yaml.Node]bool{}}
 }
 
 // Decode decodes YAML text into dst, a pointer to a struct that already has the defaults. The error joins all problems.
 // The document is nil if the text is not YAML.
 func Decode(text []byte, dst any, options Options) (*Document, error) {
-	root, err := Parse(text)
+	file, err := Parse(text)
 	if err != nil {
 		return nil, err
 	}
 
-	d := newDecoder(newDocument(text), options)
-	d.Root = root
-	if root != nil {
-		d.decodeValue(root, reflect.ValueOf(dst).Elem(), "")
+	d := newDecoder(newDocument(), options)
+	d.Root = file.Root
+	d.escaped = file.escaped
+	if file.Root != nil {
+		d.decodeValue(file.Root, reflect.ValueOf(dst).Elem(), "")
 	}
 
-	for _, n := range d.secrets {
-		d.redact(n)
-	}
-
+	d.lines = redact(file, d.secrets)
 	return d.Document, errors.Join(d.errs...)
-}
-
-// Parse returns the root node of the only document in text, or nil if the text is empty. The error is a
-// [check.FieldError].
-func Parse(text []byte) (*yaml.Node, error) {
-	dec := yaml.NewDecoder(bytes.NewReader(text))
-
-	var doc yaml.Node
-	err := dec.Decode(&doc)
-	switch {
-	case errors.Is(err, io.EOF): // only comments and white space
-		return nil, nil
-	case err != nil:
-		return nil, syntaxProblem(text, err)
-	}
-
-	var second yaml.Node
-	err = dec.Decode(&second)
-	switch {
-	case err == nil:
-		return nil, &check.FieldError{
-			Line:   second.Line,
-			Column: second.Column,
-			Text:   "must hold one YAML document, got several",
-		}
-	case !errors.Is(err, io.EOF):
-		return nil, syntaxProblem(text, err)
-	}
-
-	return doc.Content[0], nil
 }
 
 func (d *decoder) fail(n *yaml.Node, path, format string, args ...any) {
@@ -163,21 +131,12 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 		n = n.Alias
 	}
 
-	d.nodes++
-	if d.nodes > maxNodes {
-		if d.nodes == maxNodes+1 { // report it only once
-			d.fail(n, path, "must hold at most %d values after its aliases are expanded", maxNodes)
-		}
-		return
-	}
-
 	isNull := n.Kind == yaml.ScalarNode && n.Tag == "!!null"
 	d.Positions[path] = Position{Line: n.Line, Column: n.Column, IsEmpty: isNull, HasVariable: hasVariable(n)}
 
 	isTextForSecretMap := n.Kind == yaml.ScalarNode && dst.Kind() == reflect.Map && isSecret(dst.Type().Elem())
-	mayBeURLWithPassword := strings.Contains(n.Value, "://") && strings.Contains(n.Value, "@")
-	if isSecret(dst.Type()) || isTextForSecretMap || mayBeURLWithPassword {
-		d.secrets = append(d.secrets, n)
+	if isSecret(dst.Type()) || isTextForSecretMap || mayBeURLWithPassword(n.Value) {
+		d.hide(n)
 	}
 
 	if isNull {
@@ -233,6 +192,7 @@ func (d *decoder) decodeSwitch(n *yaml.Node, dst reflect.Value, path string) boo
 
 	hasShorthand := dst.Type().Implements(reflect.TypeFor[shorthand]())
 	text, _ := expand(n.Value, d.options.Lookup.Read) // after an error, text is empty, which is not a switch
+	text = strings.TrimSpace(text)
 	isOn, isSwitch := parseBool(text)
 	required := d.key.Tag.Get("required")
 
@@ -276,7 +236,7 @@ func (d *decoder) decodeStruct(n *yaml.Node, dst reflect.Value, path string) {
 		return
 	}
 	if n.Kind != yaml.MappingNode {
-		d.fail(n, path, "must be a section of keys, got %s", TypeOf(n))
+		d.failType(n, path, "a section of keys", dst.Type())
 		return
 	}
 
@@ -291,19 +251,31 @@ func (d *decoder) decodeStruct(n *yaml.Node, dst reflect.Value, path string) {
 		switch {
 		case seen[name]:
 			d.fail(key, keyPath, "must appear once, got a duplicate")
-			d.secrets = append(d.secrets, val) // it is not decoded, and may be a secret
+			d.hide(val) // it is not decoded, and may be a secret
 		case path == "" && IsExtension(key.Value):
-			d.secrets = append(d.secrets, val) // it may contain secrets
-			if err := val.Decode(new(any)); err != nil {
-				d.fail(key, keyPath, "cannot parse YAML: %v", err)
-			}
+			d.hide(val) // it may contain secrets
+			d.rejectDuplicates(val, keyPath)
 		case !field.Value.IsValid():
 			d.failUnknownKey(key, keyPath, slices.Sorted(maps.Keys(FieldsOf(dst))))
-			d.secrets = append(d.secrets, val) // an unknown value may be a secret
+			d.hide(val) // an unknown value may be a secret
 		default:
 			d.decodeField(val, field, path)
 		}
 		seen[name] = true
+	}
+}
+
+// rejectDuplicates reports the duplicate keys in a value that is not decoded.
+func (d *decoder) rejectDuplicates(n *yaml.Node, path string) {
+	seen := map[string]bool{}
+	for i, child := range n.Content {
+		if n.Kind == yaml.MappingNode && i%2 == 0 {
+			if seen[child.Value] {
+				d.fail(child, path, "must have the key %q once, got a duplicate", child.Value)
+			}
+			seen[child.Value] = true
+		}
+		d.rejectDuplicates(child, path)
 	}
 }
 
@@ -363,11 +335,17 @@ func (d *decoder) expandElement(n *yaml.Node, typ reflect.Type) []*yaml.Node {
 		return []*yaml.Node{n}
 	}
 
+	if mayBeURLWithPassword(n.Value) {
+		d.hide(n)
+	}
+
 	var parts []*yaml.Node
 	for part := range strings.SplitSeq(text, ",") {
 		part = strings.TrimSpace(part)
 		if part != "" {
 			element := *n
+			// The quotes around the variable do not say that quotes in its value are meant.
+			element.Style = 0
 			element.Value = strings.ReplaceAll(part, "${", "$${") // escape it, because decodeScalar expands it again
 			parts = append(parts, &element)
 		}
@@ -377,7 +355,7 @@ func (d *decoder) expandElement(n *yaml.Node, typ reflect.Type) []*yaml.Node {
 
 func (d *decoder) decodeMap(n *yaml.Node, dst reflect.Value, path string) {
 	if n.Kind != yaml.MappingNode {
-		d.fail(n, path, "must be a section of keys, got %s", TypeOf(n))
+		d.failType(n, path, "a section of keys", dst.Type())
 		return
 	}
 
@@ -401,7 +379,13 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		want += " or unlimited"
 	}
 	if n.Kind != yaml.ScalarNode {
-		d.fail(n, path, "must be %s, got %s", want, TypeOf(n))
+		d.failType(n, path, want, dst.Type())
+		return
+	}
+	isProse := d.key.Is("prose") || (d.isDeferred && !isSecret(dst.Type()))
+	if err := d.checkCharacters(n, isProse); err != nil {
+		d.fail(n, path, "%v", err)
+		setPlaceholder(dst, n.Value) // so that later checks do not report the value as missing
 		return
 	}
 	if err := d.checkText(n.Value, dst.Type()); err != nil {
@@ -418,8 +402,9 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		return
 	}
 
+	read := d.readerFor(n, dst.Type())
 	text, err := expand(n.Value, func(name string) (string, bool, error) {
-		value, isSet, err := d.options.Lookup.Read(name)
+		value, isSet, err := read(name)
 		if d.options.Quote != nil {
 			value = d.options.Quote(d.key, value)
 		}
@@ -435,18 +420,7 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 	}
 
 	if dst.Kind() == reflect.String {
-		if d.key.Is("off") && strings.EqualFold(text, "false") {
-			text = "off"
-		}
-		if d.key.Is("file") && text != "" && !filepath.IsAbs(text) {
-			text = filepath.Join(d.options.Dir, text)
-			d.written[text] = n.Value
-		}
-		if text != "" && strings.Contains(n.Value, "${") {
-			d.written[text] = n.Value
-		}
-
-		dst.SetString(text)
+		d.setText(n, dst, path, text)
 		return
 	}
 
@@ -462,11 +436,34 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 	case text == "unlimited" && d.key.Is("unlimited"):
 		dst.SetInt(int64(check.Unlimited(d.key.Name)))
 	case !setParsed(dst, text):
-		d.fail(n, path, "must be %s, got %q%s", want, text, suggestNumber(d.key.Name, text))
+		advice := cmp.Or(suggestNumber(d.key.Name, text), suggestNotation(dst.Kind(), text))
+		d.fail(n, path, "must be %s, got %q%s", want, text, advice)
 	case dst.IsZero() && d.key.forbidsZero():
 		d.fail(n, path, "must be above 0, got 0; %s", d.key.adviceForZero())
 		setParsed(dst, "1") // so that later checks do not report the number as missing
 	}
+}
+
+// setText stores text, the expanded value of n, in dst.
+func (d *decoder) setText(n *yaml.Node, dst reflect.Value, path, text string) {
+	if d.options.CheckValue != nil {
+		if err := d.options.CheckValue(d.key, text); err != nil {
+			d.fail(n, path, "%v", err)
+		}
+	}
+
+	if d.key.Is("off") && strings.EqualFold(text, "false") {
+		text = "off"
+	}
+	if d.key.Is("file") && text != "" && !filepath.IsAbs(text) {
+		text = filepath.Join(d.options.Dir, text)
+		d.written[text] = n.Value
+	}
+	if text != "" && strings.Contains(n.Value, "${") {
+		d.written[text] = n.Value
+	}
+
+	dst.SetString(text)
 }
 
 // checkText checks a value as it is written, before its variables are expanded.
@@ -567,10 +564,14 @@ func parseBool(text string) (value, ok bool) {
 }
 
 // parseInt parses an integer. It also accepts a whole number such as 1e+06, which is how Helm writes a million.
+// It rejects 100.000, which is 100 in some countries and 100,000 in others.
 func parseInt(text string) (int64, error) {
 	v, err := strconv.ParseInt(text, 10, 64)
 	if err == nil {
 		return v, nil
+	}
+	if groupedNumber.MatchString(text) {
+		return 0, err
 	}
 
 	const maxExactFloat = 1 << 53 // a float64 cannot represent all integers beyond this

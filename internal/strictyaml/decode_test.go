@@ -182,9 +182,8 @@ routes: [{<<: *a}]`,
 	f("routes: [{<<: 5}]", `routes[0].<<: must be a section of keys, or a list of them, got "5" (line 1)`)
 	f("routes: [{<<: {stream: true, stream: false}}]", `routes[0].stream: must appear once, got a duplicate (line 1)`)
 	f("x-a: {b: 1}\nx-a: {b: 2}", "x-a: must appear once, got a duplicate (line 2)")
-	f("x-a: {b: 1, b: 2}", `x-a: cannot parse YAML: yaml: unmarshal errors:
-  line 1: mapping key "b" already defined at line 1 (line 1)`)
-	f("x-a: &a {b: *a}", "x-a: cannot parse YAML: yaml: anchor 'a' value contains itself (line 1)")
+	f("x-a: {b: 1, b: 2}", `x-a: must have the key "b" once, got a duplicate (line 1)`)
+	f("x-a: &a {b: *a}", "must not use the alias *a inside its own anchor (line 1)")
 
 	// A list that is usually a single section has an index in its path only if it has several.
 	f("only: [{stream: 5}]", `only.stream: must be true or false, got "5" (line 1)`)

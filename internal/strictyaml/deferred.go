@@ -14,6 +14,7 @@ import (
 // errors. Decoding the zero Deferred only sets the defaults.
 type Deferred struct {
 	node        *yaml.Node
+	escaped     map[*yaml.Node]bool
 	lookup      Lookup
 	allowsUnset bool
 }
@@ -25,7 +26,7 @@ func (Deferred) MarshalText() ([]byte, error) { return []byte(secret.Mask), nil 
 func (v Deferred) Canonical() string {
 	var value any
 	if v.node != nil {
-		_ = v.node.Decode(&value) // the decoder has visited it
+		value = Plain(v.node)
 	}
 
 	text, _ := yaml.Marshal(value)
@@ -42,15 +43,17 @@ func (v Deferred) Decode(dst any, path string) error {
 		return nil
 	}
 
-	d := newDecoder(newDocument(nil), Options{Lookup: v.lookup, AllowsUnset: v.allowsUnset})
+	d := newDecoder(newDocument(), Options{Lookup: v.lookup, AllowsUnset: v.allowsUnset})
+	d.escaped = v.escaped
+	d.isDeferred = true
 	d.decodeValue(v.node, reflect.ValueOf(dst).Elem(), path)
 	return errors.Join(d.errs...)
 }
 
 // deferValue stores a node in dst without decoding it. It still walks the node's children, to record their positions,
-// to count them towards maxNodes, and to mark their values as secrets.
+// to warn of their variables, and to mark their values as secrets.
 func (d *decoder) deferValue(n *yaml.Node, dst *Deferred, path string) {
-	*dst = Deferred{node: n, lookup: d.options.Lookup, allowsUnset: d.options.AllowsUnset}
+	*dst = Deferred{node: n, escaped: d.escaped, lookup: d.options.Lookup, allowsUnset: d.options.AllowsUnset}
 
 	switch n.Kind {
 	case yaml.MappingNode:
@@ -58,7 +61,8 @@ func (d *decoder) deferValue(n *yaml.Node, dst *Deferred, path string) {
 	case yaml.SequenceNode:
 		d.decodeValue(n, reflect.ValueOf(new([]Deferred)).Elem(), path)
 	default:
-		d.secrets = append(d.secrets, n)
+		d.hide(n)
 		d.markIfUnknown(n, path)
+		_, _ = expand(n.Value, d.readerFor(n, reflect.TypeFor[string]())) // Decode reports the error
 	}
 }

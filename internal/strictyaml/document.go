@@ -3,17 +3,14 @@ package strictyaml
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"reflect"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
-	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
-	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
 // Position is the position of a value in a file. Both numbers start at 1; columns count characters.
@@ -43,9 +40,10 @@ type Document struct {
 	// Nulls are the keys and list elements that are written without a value.
 	Nulls []Null
 
-	written map[string]string // texts as they were written, by decoded text; see [Document.AsWritten]
-	lines   []string          // the lines of the file, with secrets masked
-	origins map[string]string // where inherited values came from, by path; see [Document.Inherit]
+	written  map[string]string // texts as they were written, by decoded text; see [Document.AsWritten]
+	lines    []string          // the lines of the file, with secrets masked; see [redact]
+	warnings map[string]bool   // see [Document.Warnings]
+	origins  map[string]string // where inherited values came from, by path; see [Document.Inherit]
 
 	// offKeys has each key name that occurs in the path of a section that is off. [Diff] uses it to find the fields
 	// that may be off. It has names rather than paths, so that defaults.retry: off also covers routes[2].retry, which
@@ -59,14 +57,24 @@ type Null struct {
 	Key  Key
 }
 
-func newDocument(text []byte) *Document {
+func newDocument() *Document {
 	return &Document{
 		Positions: map[string]Position{},
 		Replaced:  map[string][]*yaml.Node{},
 		written:   map[string]string{},
-		lines:     strings.Split(string(text), "\n"),
+		warnings:  map[string]bool{},
 		origins:   map[string]string{},
 		offKeys:   map[string]bool{},
+	}
+}
+
+// Warnings describes the values of variables that are valid, but probably not intended. It does not quote them.
+func (d *Document) Warnings() []string { return slices.Sorted(maps.Keys(d.warnings)) }
+
+// warn records a warning, unless it is empty.
+func (d *Document) warn(warning string) {
+	if warning != "" {
+		d.warnings[warning] = true
 	}
 }
 
@@ -130,16 +138,17 @@ func (d *Document) IsOff(path string) bool { return d.Position(path).IsOff }
 // of the original. [Document.IsSet] is not affected, so it stays false for an inherited value.
 func (d *Document) Inherit(path, origin string) { d.origins[path] = origin }
 
-// Include decodes the root of another file, which may be nil, into what dst points to, as if it stood at path. origin
-// is the path of the key that names that file. All included values and their problems get the position of that key.
-func (d *Document) Include(root *yaml.Node, dst any, path, origin string, options Options) error {
-	if root == nil {
+// Include decodes another file into what dst points to, as if it stood at path. origin is the path of the key that
+// names that file. All included values and their problems get the position of that key.
+func (d *Document) Include(file File, dst any, path, origin string, options Options) error {
+	if file.Root == nil {
 		return nil
 	}
 
-	moveTo(root, d.Positions[origin])
+	moveTo(file.Root, d.Positions[origin])
 	decoder := newDecoder(d, options)
-	decoder.decodeValue(root, reflect.ValueOf(dst).Elem(), path)
+	decoder.escaped = file.escaped
+	decoder.decodeValue(file.Root, reflect.ValueOf(dst).Elem(), path)
 	return errors.Join(decoder.errs...)
 }
 
@@ -180,59 +189,6 @@ func (d *Document) position(path string) (p Position, isInherited bool) {
 		p = d.Positions[at]
 	}
 	return p, false
-}
-
-// reference matches a value that only names a variable. The name is not secret.
-var reference = regexp.MustCompile(`^\$\{\w+(:-)?\}$`)
-
-// redact replaces the text of a node and its descendants in d.lines with asterisks.
-func (d *Document) redact(n *yaml.Node) {
-	for _, child := range n.Content {
-		d.redact(child)
-	}
-	if n.Kind != yaml.ScalarNode || n.Line < 1 || n.Line > len(d.lines) || reference.MatchString(n.Value) {
-		return
-	}
-
-	line := []rune(d.lines[n.Line-1])
-	start := min(n.Column-1, len(line))
-
-	// A plain value that fits on its line is replaced character by character.
-	const notPlain = yaml.SingleQuotedStyle | yaml.DoubleQuotedStyle | yaml.LiteralStyle | yaml.FoldedStyle
-	if n.Style&notPlain == 0 {
-		value := []rune(n.Value)
-		end := start + len(value)
-		if end <= len(line) && string(line[start:end]) == n.Value {
-			d.lines[n.Line-1] = string(line[:start]) + strings.Repeat("*", len(value)) + string(line[end:])
-			return
-		}
-	}
-
-	d.redactLong(n, line, start)
-}
-
-// quotedText matches a value whose closing quote is on the same line. In single quotes, two of them are an escape.
-var quotedText = regexp.MustCompile(`^("(?:\\.|[^"\\])*"|'(?:''|[^'])*')(?:[^']|$)`)
-
-// redactLong replaces a value that is quoted or has several lines. It may replace more than the value, but never less.
-// first is the line on which the value begins, and start is the value's index in it.
-func (d *Document) redactLong(n *yaml.Node, first []rune, start int) {
-	if m := quotedText.FindStringSubmatch(string(first[start:])); m != nil {
-		end := start + utf8.RuneCountInString(m[1]) - 1
-		d.lines[n.Line-1] = string(first[:start+1]) + strings.Repeat("*", end-start-1) + string(first[end:])
-		return
-	}
-
-	// Mask the rest of this line, and the following lines as long as they are empty or indented further.
-	d.lines[n.Line-1] = string(first[:start]) + secret.Mask
-	indent := len(string(first)) - len(strings.TrimLeft(string(first), " "))
-	for i := n.Line; i < len(d.lines); i++ {
-		text := strings.TrimLeft(d.lines[i], " ")
-		if text != "" && len(d.lines[i])-len(text) <= indent {
-			return
-		}
-		d.lines[i] = secret.Mask
-	}
 }
 
 // Join merges the errors from decoding (notDecoded) with the errors from later validation (found), and adds the
@@ -279,7 +235,7 @@ func (d *Document) Locate(err error) error {
 		}
 
 		if e.Line > 0 && e.Line <= len(d.lines) {
-			e.Source = strings.TrimRight(d.lines[e.Line-1], "\r")
+			e.Source = d.lines[e.Line-1]
 		}
 		errs = append(errs, e)
 	}
@@ -288,41 +244,3 @@ func (d *Document) Locate(err error) error {
 
 // parentPath returns the path of the section or list that contains a value.
 func parentPath(path string) string { return path[:max(strings.LastIndexAny(path, ".["), 0)] }
-
-var (
-	syntaxLine = regexp.MustCompile(`^yaml: (?:line (\d+): )?((?s).*)$`)
-	// parserError matches the messages from the YAML library's parser, as opposed to its scanner. Their line number is
-	// one too low: it is the line above the faulty section. The scanner's line numbers are right.
-	parserError = regexp.MustCompile(`^did not find expected (<|node content|'-' indicator|key|',' or)`)
-)
-
-// syntaxProblem converts an error from the YAML library, which has no columns, into a [check.FieldError]. The line is
-// quoted only up to its colon, because the value may be a secret.
-func syntaxProblem(text []byte, err error) error {
-	line := 1
-	message := err.Error()
-
-	if m := syntaxLine.FindStringSubmatch(message); m != nil {
-		message = m[2]
-		if n, err := strconv.Atoi(m[1]); err == nil {
-			line = n
-		}
-		if m[1] != "" && parserError.MatchString(message) {
-			line++
-		}
-	}
-
-	if parserError.MatchString(message) {
-		message += " in the section that begins here"
-	}
-
-	lines := strings.Split(string(text), "\n")
-	line = min(line, len(lines))
-	source := strings.TrimRight(lines[line-1], "\r")
-	if key, _, found := strings.Cut(source, ":"); found {
-		source = key + ": …"
-	}
-
-	column := len(source) - len(strings.TrimLeft(source, " ")) + 1
-	return &check.FieldError{Text: "cannot parse YAML: " + message, Line: line, Column: column, Source: source}
-}

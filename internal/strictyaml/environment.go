@@ -3,20 +3,20 @@ package strictyaml
 import (
 	"errors"
 	"fmt"
-	"os"
 	"reflect"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/textfile"
 )
 
-// Lookup returns the value of an environment variable, as [os.LookupEnv] does.
+// Lookup returns the value of an environment variable, as os.LookupEnv does.
 type Lookup func(name string) (string, bool)
 
 // Read returns the value of the variable NAME. If that is unset or empty, NAME_FILE can name a file with the value, as
-// in Docker's official images. Line breaks at the end of the file are removed.
+// in Docker's official images. [textfile.Read] decodes the file, and line breaks at its end are removed.
 //
 // It is an error if both variables have a value, or if the file is unreadable or empty. Errors never contain the value.
 func (lookup Lookup) Read(name string) (value string, isSet bool, err error) {
@@ -31,7 +31,7 @@ func (lookup Lookup) Read(name string) (value string, isSet bool, err error) {
 		return "", false, fmt.Errorf("only one of %s and %s may have a value, got both", name, fileVariable)
 	}
 
-	contents, err := os.ReadFile(path)
+	contents, err := textfile.Read(path)
 	if err != nil {
 		// Unwrap removes the path, because somebody may have put the secret itself into the variable.
 		return "", false, fmt.Errorf("%s must name a readable file: %w", fileVariable, errors.Unwrap(err))
@@ -42,6 +42,25 @@ func (lookup Lookup) Read(name string) (value string, isSet bool, err error) {
 		return "", false, fmt.Errorf("%s must name a file with a value, got the empty file %s", fileVariable, path)
 	}
 	return value, true, nil
+}
+
+// ReadSecret is [Lookup.Read] with the checks that a secret in a configuration gets. The warning is usually empty.
+func (lookup Lookup) ReadSecret(name string) (value, warning string, err error) {
+	value, _, err = lookup.Read(name)
+	if err != nil {
+		return "", "", err
+	}
+
+	origin := lookup.origin(name)
+	return value, variableWarning(origin, value), checkVariable(origin, value, false)
+}
+
+// origin names the source of a variable's value in messages.
+func (lookup Lookup) origin(name string) string {
+	if path, _ := lookup(name + "_FILE"); path != "" {
+		return name + " (from " + name + "_FILE)"
+	}
+	return name
 }
 
 // only returns a Lookup in which all other variables are unset.
@@ -64,7 +83,9 @@ func (d *Document) DecodeDefault(path, variable string, dst any, options Options
 		return nil
 	}
 
-	decoder := newDecoder(newDocument(nil), options)
+	decoder := newDecoder(newDocument(), options)
+	decoder.warnings = d.warnings
+	decoder.key.Tag = reflect.StructTag(fmt.Sprintf("yaml:%q", path[strings.LastIndex(path, ".")+1:]))
 	target := reflect.ValueOf(dst).Elem()
 
 	// Only a secret can come from a file. A variable such as LOG_ACCESS_FILE probably belongs to another program.

@@ -17,6 +17,7 @@ import (
 //	single       The list usually has one element, which then has no index in paths and is shown without the list.
 //	restriction  An empty value allows everything, so it is an error if it is empty only because of variables.
 //	pattern      The text means something else if a part is missing, so ${NAME} in it must not be empty.
+//	prose        The text is for people to read, so it can contain typographic quotes and no-break spaces.
 //	commas       The elements of the list can contain commas, so the value of a variable is one element.
 //	unlimited    The number can be unlimited, see [check.Unlimited]. It cannot be 0.
 //	zero         The number can be 0 although it can be unlimited. That 0 allows nothing, so it must be written out.

@@ -1,6 +1,7 @@
 package strictyaml
 
 import (
+	"reflect"
 	"slices"
 
 	"go.yaml.in/yaml/v3"
@@ -11,7 +12,7 @@ type entry struct{ key, value *yaml.Node }
 
 // entries returns the entries of a section, including what merge keys such as `<<: *defaults` add. The section's own
 // keys take precedence, and earlier merged sections take precedence over later ones. done has the sections that were
-// already visited. They are skipped, because a section that merges itself would otherwise recurse forever.
+// already visited. They are skipped, because they have nothing more to add.
 func (d *decoder) entries(n *yaml.Node, path string, done map[*yaml.Node]bool) (all []entry) {
 	for n.Kind == yaml.AliasNode {
 		n = n.Alias
@@ -22,7 +23,7 @@ func (d *decoder) entries(n *yaml.Node, path string, done map[*yaml.Node]bool) (
 	}
 	done[n] = true
 	if n.Kind != yaml.MappingNode {
-		d.fail(n, join(path, "<<"), "must be a section of keys, or a list of them, got %s", TypeOf(n))
+		d.failType(n, join(path, "<<"), "a section of keys, or a list of them", reflect.TypeFor[entry]())
 		return nil
 	}
 
@@ -31,6 +32,13 @@ func (d *decoder) entries(n *yaml.Node, path string, done map[*yaml.Node]bool) (
 		key := pair[0]
 		value := pair[1]
 		switch {
+		case len(all) > 0 && isRestOfNumber(entry{key, value}, all[len(all)-1]):
+			number := all[len(all)-1]
+			d.fail(number.value, join(path, number.key.Value),
+				"must be a number without a comma, got %q; write no thousands separator, and a point for a fraction",
+				number.value.Value+","+key.Value)
+		case !d.checkKey(entry{key, value}, path):
+			// It has been reported.
 		case key.Tag != "!!merge" || path == "":
 			// An ordinary key. At the top level, << is treated as one too, and so is rejected as unknown. Some
 			// top-level sections are local to a node, so the file's own keys must show which sections it has.
@@ -42,12 +50,16 @@ func (d *decoder) entries(n *yaml.Node, path string, done map[*yaml.Node]bool) (
 		}
 	}
 
-	for _, other := range merged {
-		known := map[string]bool{}
-		for _, e := range all {
-			known[e.key.Value] = true
-		}
+	if len(merged) == 0 {
+		return all
+	}
 
+	known := map[string]bool{}
+	for _, e := range all {
+		known[e.key.Value] = true
+	}
+	for _, other := range merged {
+		before := len(all)
 		for _, e := range d.entries(other, path, done) {
 			if known[e.key.Value] {
 				at := join(path, e.key.Value)
@@ -55,6 +67,11 @@ func (d *decoder) entries(n *yaml.Node, path string, done map[*yaml.Node]bool) (
 			} else {
 				all = append(all, e)
 			}
+		}
+
+		// Only now, so that a duplicate within the merged section is still reported.
+		for _, e := range all[before:] {
+			known[e.key.Value] = true
 		}
 	}
 	return all

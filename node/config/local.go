@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
-	"fmt"
 	"maps"
 	"reflect"
 	"slices"
@@ -61,8 +60,8 @@ func RestartRequired(running, next *Config) []string {
 // hashShared returns the [Config.Hash] of the YAML that c was decoded from.
 func (c *Config) hashShared(root *yaml.Node) string {
 	var doc map[string]any
-	if root != nil && root.Decode(&doc) != nil {
-		return "" // cannot happen for a text that was decoded before
+	if root != nil {
+		doc, _ = strictyaml.Plain(root).(map[string]any)
 	}
 
 	for _, section := range c.localSections() {
@@ -72,32 +71,10 @@ func (c *Config) hashShared(root *yaml.Node) string {
 		return value == nil || strictyaml.IsExtension(section) // an empty section is the same as a missing one
 	})
 
-	canonical, err := json.Marshal(stringKeys(doc)) // sorts keys
+	canonical, err := json.Marshal(doc) // sorts keys
 	if err != nil {
 		return ""
 	}
 	sum := sha256.Sum256(canonical)
 	return hex.EncodeToString(sum[:8])
-}
-
-// stringKeys converts the map keys in a decoded YAML value to strings, recursively, so that it can be encoded as JSON.
-// YAML also allows keys such as 1 and true.
-func stringKeys(v any) any {
-	switch v := v.(type) {
-	case map[string]any:
-		for key, value := range v {
-			v[key] = stringKeys(value)
-		}
-	case map[any]any:
-		out := make(map[string]any, len(v))
-		for key, value := range v {
-			out[fmt.Sprint(key)] = stringKeys(value)
-		}
-		return out
-	case []any:
-		for i := range v {
-			v[i] = stringKeys(v[i])
-		}
-	}
-	return v
 }

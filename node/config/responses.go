@@ -4,11 +4,11 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
-	"os"
 	"slices"
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/textfile"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
@@ -17,7 +17,7 @@ import (
 // Respond is a response that the gateway sends itself, without an upstream.
 type Respond struct {
 	Status  int               `yaml:"status"`
-	Body    string            `yaml:"body" is:"template runtime"`
+	Body    string            `yaml:"body" is:"template runtime prose"`
 	Headers map[string]string `yaml:"headers" is:"template header placeholder"`
 	// Usage names the quotas whose usage the caller gets as JSON, instead of a fixed response.
 	Usage []string `yaml:"usage" is:"grant"`
@@ -84,9 +84,9 @@ func (r *Route) validateRedirect() error {
 
 // ErrorPages replace the bodies of the gateway's own errors. See [problem.Templates].
 type ErrorPages struct {
-	HTML     string `yaml:"html"`
+	HTML     string `yaml:"html" is:"prose"`
 	HTMLFile string `yaml:"html_file" is:"file"` // instead of HTML
-	JSON     string `yaml:"json"`
+	JSON     string `yaml:"json" is:"prose"`
 }
 
 // Load reads and checks the templates. Each error is a [check.FieldError].
@@ -106,11 +106,9 @@ func (e ErrorPages) Load() (problem.Templates, error) {
 	case !strings.HasSuffix(e.HTMLFile, ".html"):
 		errs = append(errs, check.Errorf("error_pages.html_file", "must be a file named *.html, got %q", e.HTMLFile))
 	default:
-		page, err := os.ReadFile(e.HTMLFile)
-		templates.HTML = string(page)
-		if err != nil {
-			errs = append(errs, check.Errorf("error_pages.html_file", "must be a readable file: %w", err))
-		}
+		page, err := readPage(e.HTMLFile)
+		templates.HTML = page
+		errs = append(errs, err)
 	}
 
 	if e.JSON != "" && !json.Valid(problem.Internal.FillJSON(e.JSON, "any-id")) {
@@ -118,4 +116,18 @@ func (e ErrorPages) Load() (problem.Templates, error) {
 			"with {code}, {title} and {request_id} inside quotes, got %q", e.JSON))
 	}
 	return templates, errors.Join(errs...)
+}
+
+// readPage returns the text of error_pages.html_file. It must be valid UTF-8, because the page is sent as such.
+func readPage(path string) (string, error) {
+	data, err := textfile.Read(path)
+	if err != nil {
+		return "", check.Errorf("error_pages.html_file", "must be a readable file: %w", err)
+	}
+
+	page, err := textfile.Text(data)
+	if problem, ok := errors.AsType[*check.FieldError](err); ok {
+		return "", check.Errorf("error_pages.html_file", "line %d of %s %s", problem.Line, path, problem.Text)
+	}
+	return string(page), err
 }

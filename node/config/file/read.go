@@ -4,13 +4,16 @@ package file
 import (
 	"bytes"
 	"fmt"
-	"os"
 	"path/filepath"
+	"slices"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/internal/textfile"
 )
 
-// Contents are the text of a configuration file and of its api_keys_file.
+// Contents are the text of a configuration file and of its api_keys_file, as [textfile.Read] decodes them.
 type Contents struct {
 	Dir     string // directory of the configuration file, against which relative file names are resolved
 	Text    []byte
@@ -30,13 +33,13 @@ func (c Contents) Equal(other Contents) bool {
 // [Contents.APIKeysErr] instead of being returned.
 func Read(path string) (c Contents, err error) {
 	c.Dir = filepath.Dir(path)
-	c.Text, err = os.ReadFile(path)
+	c.Text, err = textfile.Read(path)
 	if err != nil {
 		return c, fmt.Errorf("cannot read the configuration: %w", err)
 	}
 
 	if keysPath := APIKeysPath(path, c.Text); keysPath != "" {
-		c.APIKeys, c.APIKeysErr = os.ReadFile(keysPath)
+		c.APIKeys, c.APIKeysErr = textfile.Read(keysPath)
 	}
 	return c, nil
 }
@@ -44,14 +47,20 @@ func Read(path string) (c Contents, err error) {
 // APIKeysPath returns the path of the api_keys_file for the configuration file at path, whose contents are text. It
 // returns "" if there is no such file, or if text is invalid, which package config reports.
 func APIKeysPath(path string, text []byte) string {
-	var names struct {
-		File string `yaml:"api_keys_file"`
-	}
-	if !bytes.Contains(text, []byte("api_keys_file")) {
+	const key = "api_keys_file"
+	if !bytes.Contains(text, []byte(key)) {
 		return ""
 	}
-	if yaml.Unmarshal(text, &names) != nil || names.File == "" {
+	parsed, err := strictyaml.Parse(text)
+	if err != nil || parsed.Root == nil || parsed.Root.Kind != yaml.MappingNode {
 		return ""
 	}
-	return filepath.Join(filepath.Dir(path), filepath.Base(names.File))
+
+	for pair := range slices.Chunk(parsed.Root.Content, 2) {
+		var name string
+		if pair[0].Value == key && pair[1].Decode(&name) == nil && name != "" {
+			return filepath.Join(filepath.Dir(path), filepath.Base(name))
+		}
+	}
+	return ""
 }

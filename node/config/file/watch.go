@@ -3,11 +3,11 @@ package file
 import (
 	"bytes"
 	"context"
-	"os"
 	"reflect"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
+	"github.com/go-api-gateway-pro/gateway/internal/textfile"
 )
 
 const (
@@ -32,11 +32,11 @@ func Watch(ctx context.Context, path string, changed func()) {
 	for isRunning := true; isRunning; isRunning = deadline.Sleep(ctx, pollInterval) {
 		// Ignore read errors, which leave the text nil. The callback reads the file again, and reports the error.
 		var current Contents
-		current.Text, _ = os.ReadFile(path)
+		current.Text, _ = textfile.Read(path)
 		if !bytes.Equal(current.Text, last.Text) {
 			keysPath = APIKeysPath(path, current.Text) // only after a change, because it parses the text
 		}
-		current.APIKeys, _ = os.ReadFile(keysPath)
+		current.APIKeys, _ = textfile.Read(keysPath)
 
 		if !reflect.DeepEqual(current, last) {
 			last = current
