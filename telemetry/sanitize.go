@@ -1,9 +1,6 @@
 package telemetry
 
-import (
-	"strings"
-	"unicode"
-)
+import "github.com/go-api-gateway-pro/gateway/internal/printable"
 
 // maxSanitizedBytes limits client-controlled text in a log line.
 const maxSanitizedBytes = 2048
@@ -21,13 +18,7 @@ func Sanitize[T string | []byte](text T) T {
 		ellipsis = "…"
 	}
 
-	toPrintable := func(r rune) rune {
-		if unicode.IsPrint(r) {
-			return r
-		}
-		return unicode.ReplacementChar
-	}
-	return T(strings.Map(toPrintable, string(text)) + ellipsis)
+	return T(printable.Text(string(text)) + ellipsis)
 }
 
 func isPrintableASCII[T string | []byte](text T) bool {

@@ -10,10 +10,10 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
-	"unicode"
 	"unicode/utf8"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/printable"
 	"github.com/go-api-gateway-pro/gateway/internal/term"
 )
 
@@ -28,7 +28,7 @@ func (a *app) print(value any, lines ...string) error {
 	}
 
 	table := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
-	if _, err := fmt.Fprintln(table, strings.Join(lines, "\n")); err != nil {
+	if _, err := fmt.Fprintln(table, printable.Lines(strings.Join(lines, "\n"))); err != nil {
 		return err
 	}
 	return table.Flush()
@@ -92,36 +92,26 @@ func sortedErrors(err error) []*check.FieldError {
 
 func printError(w io.Writer, path string, e *check.FieldError, style term.Style) {
 	if e.Line == 0 {
-		fmt.Fprintln(w, style.Bad("error: ")+e.Error())
+		fmt.Fprintln(w, style.Bad("error: ")+printable.Lines(e.Error()))
 		return
 	}
 
 	column := max(e.Column, 1)
 	position := fmt.Sprintf("%s:%d:%d: ", path, e.Line, column)
-	fmt.Fprintln(w, style.Bold(position)+style.Bad("error: ")+e.Message())
+	fmt.Fprintln(w, style.Bold(position)+style.Bad("error: ")+printable.Lines(e.Message()))
 	if e.Source == "" {
 		return
 	}
 
-	source := sanitize(e.Source)
+	// A tab becomes one space, so that the caret stays below the right character.
+	source := sanitize(strings.ReplaceAll(e.Source, "\t", " "))
 	indent := min(column-1, utf8.RuneCountInString(source))
 	fmt.Fprintln(w, style.Dim(fmt.Sprintf("%5d | ", e.Line))+source)
 	fmt.Fprintln(w, style.Dim("      | ")+strings.Repeat(" ", indent)+style.Good("^"))
 }
 
-// sanitize makes text safe to print by replacing control characters, which a terminal could interpret as escape
-// sequences. A tab becomes one space, so that the caret from printError stays below the right character.
-func sanitize(line string) string {
-	return strings.Map(func(r rune) rune {
-		switch {
-		case r == '\t':
-			return ' '
-		case unicode.IsControl(r):
-			return '�'
-		}
-		return r
-	}, line)
-}
+// sanitize makes text safe to print in one line or one cell of a table.
+func sanitize(text string) string { return printable.Text(text) }
 
 func pluralize(n int, noun string) string {
 	if n == 1 {

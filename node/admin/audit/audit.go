@@ -16,6 +16,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"github.com/go-api-gateway-pro/gateway/internal/printable"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 )
 
@@ -127,13 +128,13 @@ func (l *Log) write(e Event) {
 	l.log.Log().
 		Str(zerolog.LevelFieldName, zerolog.LevelWarnValue).
 		Str("change", e.ID).
-		Str("who", e.Who).
-		Str("address", e.Address).
-		Str("through", e.Through).
+		Str("who", printable.Text(e.Who)).
+		Str("address", printable.Text(e.Address)).
+		Str("through", printable.Text(e.Through)).
 		Str("action", e.Action).
-		Str("subject", e.Subject).
-		Str("old", e.Old).
-		Str("new", e.New).
+		Str("subject", printable.Text(e.Subject)).
+		Str("old", printable.Text(e.Old)).
+		Str("new", printable.Text(e.New)).
 		Msg("changed by an administrator")
 }
 

@@ -92,3 +92,17 @@ func TestLongFieldIsTruncatedExceptInTheLogOfItsNode(t *testing.T) {
 		t.Errorf("second has logged %d lines with the truncated field, want 1", got)
 	}
 }
+
+// U+202E, the right-to-left override, would reverse the rest of the line in a terminal.
+func TestLineHasOnlyPrintableCharacters(t *testing.T) {
+	t.Parallel()
+	lines := &testutil.Buffer{}
+	network := replicatedtest.Cluster{}
+	log := New(network.Add(time.Now), "first", zerolog.New(lines))
+
+	log.Record(Event{Who: "ann", Action: "add_key", Subject: "a\u200b", New: "team=a\u202eb"})
+
+	if lines.Count("a\ufffd\"", "team=a\ufffdb") != 1 {
+		t.Errorf("got %s, want U+FFFD in the subject and in the new value", lines)
+	}
+}
