@@ -49,9 +49,12 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 		return nil, usageError("--admin: must be HOST:PORT or an http or https URL, got %q", a.admin)
 	}
 
-	token, _, err := strictyaml.Lookup(os.LookupEnv).Read("ADMIN_TOKEN")
+	token, warning, err := strictyaml.Lookup(os.LookupEnv).ReadSecret("ADMIN_TOKEN")
 	if err != nil {
 		return nil, err
+	}
+	if warning != "" {
+		fmt.Fprintln(a.stderr, "warning:", warning)
 	}
 	req.Header.Set("Authorization", "Bearer "+token)
 

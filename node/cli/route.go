@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/internal/textfile"
 	"github.com/go-api-gateway-pro/gateway/node/admin"
 	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
 )
@@ -91,7 +92,7 @@ func (a *app) testCommand() *cobra.Command {
 		}
 
 		a.config = args[0] // from here on, print errors with the name of the test file
-		text, err := os.ReadFile(args[0])
+		text, err := textfile.Read(args[0])
 		if err != nil {
 			return fmt.Errorf("cannot read the tests: %w", err)
 		}
