@@ -35,15 +35,52 @@ fail() {
     exit 1
 }
 
+# read_text FILE prints a file as UTF-8 with LF line endings and without byte order marks, as the gateway reads it.
+read_text() (
+    export LC_ALL=C
+    case $(od -An -tx1 -N2 "$1" | tr -d ' ') in
+    fffe | feff) text=$(iconv -f UTF-16 -t UTF-8 "$1") || fail "$1 cannot be read as UTF-16. Save it as UTF-8" ;;
+    *)
+        line=$(tr '\000\001' '\001 ' <"$1" | grep -an "$(printf '\001')" | head -n 1 | cut -d: -f1)
+        [ -z "$line" ] || fail "line $line of $1 has a zero byte, as UTF-16 has. Save the file as UTF-8"
+        text=$(cat "$1") || fail "$1 cannot be read"
+        ;;
+    esac
+    printf '%s\n' "$text" | sed "s/^$(printf '\357\273\277')//; s/$(printf '\r')\$//" | tr '\r' '\n'
+)
+
 # These functions work on $settings, the text of .env, which is written when everything else is ready.
+
+# reject_setting PATTERN CAUSE fails if a line matches outside of its comment. PATTERN can have the escapes of printf.
+reject_setting() {
+    # shellcheck disable=SC2059 # the escapes must be expanded
+    pattern=$(printf "$1")
+    line=$(printf '%s\n' "$settings" | LC_ALL=C sed -E 's/(^|[[:space:]])#.*//' | LC_ALL=C grep -anE "$pattern" |
+        head -n 1 | cut -d: -f1)
+    [ -z "$line" ] || fail "line $line of .env has $2"
+}
+
+# check_settings refuses the characters that chats and word processors put in place of spaces and quotes. They would
+# hide a variable from this script, or become a part of its value.
+check_settings() {
+    reject_setting '\302\240|\342\200[\207\257]' 'a no-break space. Replace it by an ordinary space'
+    reject_setting '\342\200[\213\216\217]|\342\201\240|\357\273\277' 'a zero-width character. Delete it'
+    reject_setting '= *(\342\200[\230-\237]|\302[\253\273]|[\204\221-\224])' \
+        'typographic quotes. Write straight quotes (")'
+    reject_setting '^[^=]*[\200-\377][^=]*=' 'a character outside ASCII in its name. Delete it'
+}
+
+# assignment prints a pattern for what precedes the value of a variable. Compose also accepts NAME: VALUE.
+assignment() { printf '^[[:space:]]*(export[[:space:]]+)?%s[[:space:]]*[=:][[:space:]]*' "$1"; }
 
 # get prints the value of a variable, without quotes and comment.
 get() {
-    printf '%s\n' "$settings" | sed -En "s/^[[:space:]]*(export +)?$1 *=//p" | tail -n 1 |
-        sed -E "s/[[:space:]]+(#.*)?\$//; s/^ +//; s/^\"(.*)\"\$/\1/; s/^'(.*)'\$/\1/"
+    printf '%s\n' "$settings" | LC_ALL=C sed -En "s/$(assignment "$1")//p" | tail -n 1 |
+        LC_ALL=C sed -E -e 's/^"(([^"\\]|\\.)*)".*/\1/' -e t -e "s/^'([^']*)'.*/\\1/" -e t \
+            -e 's/^#[[:space:]].*//; s/[[:space:]]+(#.*)?$//'
 }
 
-remove() { settings=$(printf '%s\n' "$settings" | sed -E "/^[[:space:]]*(export +)?$1 *=/d"); }
+remove() { settings=$(printf '%s\n' "$settings" | LC_ALL=C sed -E "/$(assignment "$1")/d"); }
 
 put() {
     if [ "$(get "$1")" != "$2" ]; then
@@ -142,7 +179,8 @@ trap 'exit 1' HUP INT PIPE TERM
 if [ -L .env ]; then fail '.env is a symbolic link, which this script would replace'; fi
 if [ -n "${COMPOSE_FILE:-}" ]; then fail 'this shell has COMPOSE_FILE, which would hide the one in .env. Unset it'; fi
 settings='# The settings of Docker Compose, see docs/operate/compose-production.md.'
-if [ -e .env ]; then settings=$(cat .env); fi
+if [ -e .env ]; then settings=$(read_text .env); fi
+check_settings
 
 project=$(compose config 2>/dev/null | sed -n 's/^name: //p')
 if [ -z "$project" ]; then # Compose 1.29 does not print the name
@@ -190,7 +228,9 @@ else
     [ -z "$running" ] || fail 'the demo is running. Stop it with "docker compose down", which keeps its data.
 If that is a production stack whose .env is lost, restore .env from your backup instead.'
 
-    if grep -q development-only-gossip-key config.yaml; then
+    demo_config=
+    if [ -e config.yaml ] || [ ! -e $config ]; then demo_config=$(read_text config.yaml); fi
+    if printf '%s\n' "$demo_config" | grep -q development-only-gossip-key; then
         fail 'config.yaml still has the gossip key of the demo. Start the demo, and finish the rotation'
     fi
 
@@ -211,7 +251,7 @@ If that is a production stack whose .env is lost, restore .env from your backup 
 
     if [ ! -e $config ]; then
         # shellcheck disable=SC2016 # the guides have this line, and private_metrics includes it
-        routes=$(grep -Fvx 'admin: {token: "${ADMIN_TOKEN}"}' config.yaml)
+        routes=$(printf '%s\n' "$demo_config" | grep -aFvx 'admin: {token: "${ADMIN_TOKEN}"}')
         if printf '%s\n' "$routes" | grep -Eq '^(server|admin):'; then
             fail "config.yaml has a section server or admin.
 Copy it to $config, add these keys to the copy, and run this again:
@@ -250,7 +290,7 @@ done
 
 token_file=secrets/prometheus_token
 [ -s $token_file ] || token_file=$staged/prometheus_token
-hash=$(tr -d '\n' <$token_file | openssl dgst -sha256)
+hash=$(tr -d '\r\n' <$token_file | openssl dgst -sha256)
 put PROMETHEUS_TOKEN_HASH "sha256:${hash##* }"
 
 # Each way to HTTPS undoes the other one, unless both are named.
