@@ -7,14 +7,14 @@
 // An expression consists of paths such as usage.total_tokens. Paths can be added with +, and sums can be joined as
 // alternatives with |. For example, in+out|total is the larger of in+out and total. The largest alternative counts,
 // because clients can influence the form of the response, and must not be able to pick a cheaper one. If a path occurs
-// in several documents of a stream, its largest number counts, because providers report running totals.
+// in several documents of a stream, its largest number counts, because providers report running totals. A key that
+// ends in [] is an array, whose elements are added up: steps[].tokens is the sum of the tokens of all steps.
 package meter
 
 import (
 	"cmp"
 	"encoding/json"
 	"math"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,39 +28,30 @@ const (
 	maxValue = math.MaxInt32 * 1024 // largest result of an expression
 )
 
-// LLMTokens is the expression for all input and output tokens in the responses of language models.
-const LLMTokens = "usage.total_tokens" + // OpenAI: Chat Completions, Responses, Embeddings
-	"|response.usage.total_tokens" + // OpenAI: a stream of Responses
-	"|usageMetadata.totalTokenCount" + // Gemini
-	"|usageMetadata.promptTokenCount" + // Gemini's embeddings
-	"|usage.totalTokens" + // Bedrock's Converse
-	// Cohere's Chat v2 and its stream, then Chat v1 or Embed, and a stream of v1.
-	"|usage.billed_units.input_tokens+usage.billed_units.output_tokens" +
-	"|delta.usage.billed_units.input_tokens+delta.usage.billed_units.output_tokens" +
-	"|meta.billed_units.input_tokens+meta.billed_units.image_tokens+meta.billed_units.output_tokens" +
-	"|response.meta.billed_units.input_tokens+response.meta.billed_units.output_tokens" +
-	// Anthropic reports no total, and its input_tokens excludes cached tokens, so add up the parts. In a stream, the
-	// input tokens are in the first event, under message.
-	"|usage.input_tokens+usage.cache_creation_input_tokens+usage.cache_read_input_tokens+usage.output_tokens" +
-	"|message.usage.input_tokens+message.usage.cache_creation_input_tokens+message.usage.cache_read_input_tokens" +
-	"+usage.output_tokens"
+// Format says how the documents of a response are framed.
+type Format uint8
 
-// These patterns recognize the events of a language model that have no generated content: errors, and bookkeeping such
-// as pings. They see the beginning of an event, without white space. All other events count as content, so that a
-// response in an unknown format is never mistaken for an empty one that costs nothing.
-var (
-	errorEvent = regexp.MustCompile(`^\{("error":[{"]|"type":"(error|response\.failed)")`)
-	emptyEvent = regexp.MustCompile(`^($|\[DONE]|\{"type":"(ping|message_start|content_block_start|` +
-		`response\.(created|in_progress|output_item\.added|content_part\.added))")|` +
-		`"delta":\{"role":"assistant"(,"content":(""|null))?(,"refusal":null)?}`)
+const (
+	// JSON is one document, several that follow each other as in NDJSON, or the elements of one array.
+	JSON Format = iota
+	// ServerSentEvents have a document in each data line.
+	ServerSentEvents
+	// AmazonEventStream is the binary format of Bedrock's streams, with a document in each message.
+	AmazonEventStream
 )
 
 // field is a node in the tree of all paths of an expression.
 type field struct {
 	children map[string]*field
+	element  *field  // for the elements of an array; nil if no path leads through them
 	value    float64 // the largest number so far
 	found    bool    // a number was found
 	isTrue   bool    // the value true was found
+	text     string  // the latest string, cut off after maxKeyLen bytes
+
+	isInArray bool    // the numbers of one document are added up
+	sum       float64 // of the numbers in one document, if isInArray
+	document  int     // the number of the document that sum belongs to
 }
 
 // container is an open object or array.
@@ -69,27 +60,29 @@ type container struct {
 	field *field // nil if no path leads through the container
 }
 
-// Meter evaluates an expression. Documents can follow each other, as in NDJSON, or be the elements of one array.
+// Meter evaluates an expression for one response.
 type Meter struct {
-	root   field
-	sums   [][]*field // the alternatives
-	events bool       // the documents are in the data lines of an event stream
+	root    field
+	sums    [][]*field // the alternatives
+	markers markers
+	format  Format
 
-	background []*field // see [Meter.IsBackground]
+	nesting    []container
+	next       *field // field for the value after the last key; nil if no path leads there
+	state      state
+	text       []byte // the current key or number, or a string that a path leads to
+	escaped    bool   // the last byte of a string was a backslash
+	broken     bool   // the document is not JSON
+	isEnvelope bool   // the last key has no generated text; see [isEnvelopeKey]
+	document   int    // how many documents have begun
 
-	nesting []container
-	next    *field // field for the value after the last key; nil if no path leads there
-	state   state
-	text    []byte // the current key or number
-	escaped bool   // the last byte of a string was a backslash
-	broken  bool   // the document is not JSON
+	line   []byte       // the first len(dataField) bytes of the current line of server-sent events
+	binary *eventStream // is nil unless the format is AmazonEventStream
 
-	line []byte // the first len(dataField) bytes of the current line in an event stream
-
-	head       []byte // the beginning of the current event, without white space
-	documents  int    // complete top-level objects and arrays
-	hasError   bool   // some event was an error
-	hasContent bool   // some event had content
+	head                []byte // the beginning of the current event, without white space
+	textBytes           int    // the size of the text in the current event
+	output              Output // of the events that have ended
+	hasInteractionEvent bool   // some event was from Gemini's Interactions
 }
 
 // state says where in a document the parser is.
@@ -112,9 +105,9 @@ func IsValid(text string) bool {
 	return !slices.ContainsFunc(keys, func(key string) bool { return key == "" || key != strings.TrimSpace(key) })
 }
 
-// New returns a meter for an expression. events says whether the response consists of server-sent events.
-func New(expression string, events bool) *Meter {
-	m := &Meter{events: events}
+// New returns a meter for an expression.
+func New(expression string, format Format) *Meter {
+	m := &Meter{format: format}
 	for alternative := range strings.SplitSeq(expression, "|") {
 		var sum []*field
 		for path := range strings.SplitSeq(alternative, "+") {
@@ -123,26 +116,34 @@ func New(expression string, events bool) *Meter {
 		m.sums = append(m.sums, sum)
 	}
 
-	m.background = []*field{m.field("background"), m.field("response.background")}
+	m.markers = newMarkers(m)
+	if format == AmazonEventStream {
+		m.binary = newEventStream(m)
+	}
 	return m
 }
 
 // field returns the field at a path such as usage.total_tokens, and adds it if it is new.
 func (m *Meter) field(path string) *field {
 	f := &m.root
-	for key := range strings.SplitSeq(path, ".") {
+	isInArray := false
+	for segment := range strings.SplitSeq(path, ".") {
+		key, isArray := strings.CutSuffix(segment, "[]")
 		if f.children == nil {
 			f.children = map[string]*field{}
 		}
 		f.children[key] = cmp.Or(f.children[key], &field{})
 		f = f.children[key]
-	}
-	return f
-}
 
-// IsBackground reports whether any document was a response that OpenAI generated in its background mode.
-func (m *Meter) IsBackground() bool {
-	return slices.ContainsFunc(m.background, func(f *field) bool { return f.isTrue })
+		if isArray {
+			f.element = cmp.Or(f.element, &field{})
+			f = f.element
+			isInArray = true
+		}
+	}
+
+	f.isInArray = isInArray
+	return f
 }
 
 // Value returns the result, rounded up. In a sum, a missing number is 0. ok is false if all numbers are missing.
@@ -163,28 +164,16 @@ func (m *Meter) Value() (n int, ok bool) {
 	return int(min(math.Ceil(largest), maxValue)), ok
 }
 
-// Events describes a stream after its last byte was written. It returns how many events were JSON, whether any was an
-// error from a language model, and whether any had content.
-func (m *Meter) Events() (n int, hasError, hasContent bool) {
-	m.endEvent()
-	return m.documents, m.hasError, m.hasContent
-}
-
-// endEvent classifies the current event by its beginning, and prepares for the next one.
-func (m *Meter) endEvent() {
-	isError := errorEvent.Match(m.head)
-	m.hasError = m.hasError || isError
-	m.hasContent = m.hasContent || (!isError && !emptyEvent.Match(m.head))
-	m.head = m.head[:0]
-}
-
 // Write reads the next part of the response. It never fails.
 func (m *Meter) Write(p []byte) (int, error) {
 	for _, c := range p {
-		if m.events {
-			m.readEvent(c)
-		} else {
+		switch m.format {
+		case JSON:
 			m.read(c)
+		case ServerSentEvents:
+			m.readEvent(c)
+		case AmazonEventStream:
+			m.binary.read(c)
 		}
 	}
 	return len(p), nil
@@ -192,14 +181,12 @@ func (m *Meter) Write(p []byte) (int, error) {
 
 const dataField = "data:"
 
-// readEvent reads a byte of an event stream. Each data line is a document.
+// readEvent reads a byte of server-sent events. Each data line is a document.
 func (m *Meter) readEvent(c byte) {
 	switch {
 	case c == '\n' || c == '\r':
-		m.endNumber()
-		m.endEvent()
+		m.endDocument()
 		m.line = m.line[:0]
-		m.reset()
 	case len(m.line) < len(dataField):
 		m.line = append(m.line, c)
 	case string(m.line) == dataField:
@@ -207,12 +194,17 @@ func (m *Meter) readEvent(c byte) {
 	}
 }
 
-// reset makes the parser expect a new document.
-func (m *Meter) reset() {
+// endDocument ends the current document, even if it is incomplete, and makes the parser expect a new one.
+func (m *Meter) endDocument() {
+	m.endNumber()
+	m.endEvent()
+
 	m.nesting = m.nesting[:0]
 	m.next = nil
 	m.state = beforeValue
+	m.escaped = false
 	m.broken = false
+	m.isEnvelope = false
 }
 
 // read reads a byte of a document.
@@ -221,6 +213,7 @@ func (m *Meter) read(c byte) {
 		m.head = append(m.head, c)
 	}
 	if m.broken {
+		m.textBytes++
 		return
 	}
 
@@ -269,9 +262,12 @@ func (m *Meter) readToken(c byte) {
 		m.state = beforeValue
 		if m.top() == '{' {
 			m.state = beforeKey
+		} else {
+			m.next = m.findElement()
 		}
 	case m.state == beforeValue && c == '"':
 		m.state = inString
+		m.text = m.text[:0]
 	case m.state == beforeValue && (c == '-' || (c >= '0' && c <= '9')):
 		m.state = inNumber
 		m.text = append(m.text[:0], c)
@@ -285,7 +281,7 @@ func (m *Meter) readToken(c byte) {
 	}
 }
 
-// readString reads a byte of a key or a string value. Only keys are kept.
+// readString reads a byte of a key or a string value. A value is only kept if a path leads to it.
 func (m *Meter) readString(c byte) {
 	switch {
 	case m.escaped:
@@ -294,15 +290,22 @@ func (m *Meter) readString(c byte) {
 		m.escaped = true
 	case c == '"' && m.state == inString:
 		m.state = afterValue
+		if m.next != nil {
+			m.next.text = string(m.text)
+		}
 		return
 	case c == '"':
 		m.state = afterKey
+		m.isEnvelope = isEnvelopeKey(m.text)
 		m.next = m.findKey()
 		return
 	}
 
-	if m.state == inKey {
+	if m.state == inKey || m.next != nil {
 		m.append(c)
+	}
+	if m.state == inString && !m.isEnvelope {
+		m.textBytes++
 	}
 }
 
@@ -313,8 +316,8 @@ func (m *Meter) append(c byte) {
 }
 
 // open handles the { or [ that begins an object or array. The expression's paths are relative to a document, which is a
-// top-level value or an element of a top-level array. Inside a document, paths match only through objects, not through
-// arrays.
+// top-level value or an element of a top-level array. Inside a document, paths match through an array only if they
+// name it with [].
 func (m *Meter) open(c byte) {
 	if len(m.nesting) >= maxDepth {
 		m.broken = true
@@ -324,13 +327,16 @@ func (m *Meter) open(c byte) {
 	isDocument := len(m.nesting) == 0 || (len(m.nesting) == 1 && m.top() == '[')
 	if isDocument {
 		m.next = &m.root
+		m.document++
 	}
 
 	m.nesting = append(m.nesting, container{kind: c, field: m.next})
-	m.next = nil
-	m.state = beforeValue
 	if c == '{' {
+		m.next = nil
 		m.state = beforeKey
+	} else {
+		m.next = m.findElement()
+		m.state = beforeValue
 	}
 }
 
@@ -340,7 +346,7 @@ func (m *Meter) close() {
 	m.state = afterValue
 
 	if len(m.nesting) == 0 {
-		m.documents++
+		m.output.Events++
 		m.endEvent()
 	}
 }
@@ -351,6 +357,19 @@ func (m *Meter) top() byte {
 		return 0
 	}
 	return m.nesting[len(m.nesting)-1].kind
+}
+
+// findElement returns the field for the elements of the innermost open array, or nil if no path leads through them.
+func (m *Meter) findElement() *field {
+	if m.top() != '[' {
+		return nil
+	}
+
+	array := m.nesting[len(m.nesting)-1].field
+	if array == nil {
+		return nil
+	}
+	return array.element
 }
 
 // findKey looks up the object key that was just read (m.text) in the tree of paths. It returns nil if no path continues
@@ -379,13 +398,24 @@ func (m *Meter) endNumber() {
 	}
 	m.state = afterValue
 
-	if m.next == nil {
+	f := m.next
+	if f == nil {
 		return
 	}
 
 	n, err := strconv.ParseFloat(string(m.text), 64)
-	if err == nil && n >= m.next.value {
-		m.next.value = n
-		m.next.found = true
+	if err != nil || n < 0 {
+		return
 	}
+
+	if f.isInArray {
+		if f.document != m.document {
+			f.document = m.document
+			f.sum = 0
+		}
+		f.sum += n
+		n = f.sum
+	}
+	f.value = max(f.value, n)
+	f.found = true
 }

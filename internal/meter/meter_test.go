@@ -25,9 +25,12 @@ func TestMeterFindsTheNumberAtItsPath(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(test.path, test.body), func(t *testing.T) {
 			t.Helper()
-			isSSE := strings.HasPrefix(test.body, "data:") || strings.HasPrefix(test.body, "event:")
+			format := JSON
+			if strings.HasPrefix(test.body, "data:") || strings.HasPrefix(test.body, "event:") {
+				format = ServerSentEvents
+			}
 			for _, size := range []int{1, 3, len(test.body) + 1} {
-				meter := New(test.path, isSSE)
+				meter := New(test.path, format)
 				for rest := test.body; rest != ""; {
 					n := min(size, len(rest))
 					_, _ = meter.Write([]byte(rest[:n]))
@@ -126,6 +129,12 @@ func TestMeterFindsTheNumberAtItsPath(t *testing.T) {
 	f(testCase{path: "a|b.c", body: `{"b":{"c":5}}`, want: 5, wantFound: true})
 	f(testCase{path: "a|b+c|d", body: `{"a":1,"b":2,"c":3,"d":4}`, want: 5, wantFound: true}) // b + c
 	f(testCase{path: "a|b+c", body: `{"d":4}`})
+
+	// "[]" adds up the elements of an array, in each document by itself.
+	f(testCase{path: "a[].n", body: `{"a":[{"n":40},{"m":9},7,{"n":2}]}`, want: 42, wantFound: true})
+	f(testCase{path: "a[].n", body: `{"a":[{"n":40}]} {"a":[{"n":40},{"n":2}]}`, want: 42, wantFound: true})
+	f(testCase{path: "a[]", body: `{"a":[40,[9],-9,2]}`, want: 42, wantFound: true})
+	f(testCase{path: "a[].n", body: `{"a":{"n":40}}`})
 }
 
 // In random documents, the meter finds the same number as encoding/json.
@@ -175,8 +184,7 @@ func TestMeterMatchesEncodingJSON(t *testing.T) {
 		}
 		wantNumber, isNumber := want.(int)
 
-		const isSSE = false
-		meter := New(strings.Join(path, "."), isSSE)
+		meter := New(strings.Join(path, "."), JSON)
 		_, _ = meter.Write(text)
 		if got, ok := meter.Value(); ok != isNumber || got != wantNumber {
 			t.Fatalf("%v in %s: got %d, %v; want %d, %v", path, text, got, ok, wantNumber, isNumber)
@@ -195,7 +203,7 @@ func TestMeterMatchesEncodingJSON(t *testing.T) {
 func BenchmarkMeter(b *testing.B) {
 	chunk := fmt.Sprintf(`{"id":"chatcmpl-1","choices":[{"delta":{"content":%q}}]}`, strings.Repeat("word ", 10))
 	event := []byte("data: " + chunk + "\n\n")
-	m := New("usage.total_tokens", true)
+	m := New("usage.total_tokens", ServerSentEvents)
 	b.SetBytes(int64(len(event)))
 	for b.Loop() {
 		_, _ = m.Write(event)

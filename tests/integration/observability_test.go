@@ -45,6 +45,9 @@ routes:
   - path: /stored
     upstream: "${UPSTREAM}"
     cache: {}
+  - path: /llm
+    upstream: "${UPSTREAM}"
+    rate_limit: [{rate: 100000, per: day, cost: 100, cost_from: llm_tokens}, {concurrency: 4}]
   - path: /dead
     upstream: http://127.0.0.1:1
     breaker: {failures: 2, failure_ratio: 1, open_ms: 60000} # failure_ratio allows no trials

@@ -45,6 +45,8 @@ type Charge struct {
 	Limit      string // see [Limit.Label]
 	Tokens     int
 	IsEstimate bool // the response has not reported the cost
+
+	isUsageMissing bool // see [cost.Cost.IsUsageMissing]
 }
 
 // Charges returns what [Reservations.Settle] has charged to the limits with cost_from.
@@ -58,6 +60,16 @@ func (r *Reservations) settleCost(taken *limiter.Reservation, ex *cost.Exchange)
 		r.enforcer.limiter.CountUnknownCost()
 	}
 
-	label := r.allowanceOf(taken.Limit).rule.Label()
-	r.charges = append(r.charges, Charge{Limit: label, Tokens: taken.Cost(), IsEstimate: final.IsEstimate})
+	// A response counts once, however many limits it is charged to.
+	isCounted := slices.ContainsFunc(r.charges, func(c Charge) bool { return c.isUsageMissing })
+	if final.IsUsageMissing && !isCounted {
+		r.enforcer.missingUsage.add(r.route.label, r.enforcer.now())
+	}
+
+	r.charges = append(r.charges, Charge{
+		Limit:          r.allowanceOf(taken.Limit).rule.Label(),
+		Tokens:         taken.Cost(),
+		IsEstimate:     final.IsEstimate,
+		isUsageMissing: final.IsUsageMissing,
+	})
 }

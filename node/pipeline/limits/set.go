@@ -32,6 +32,8 @@ type Set struct {
 	ofRoutes map[string]*Limit // the named limits of routes, by their names
 	names    map[string]bool   // see [config.Config.LimitNames]
 	ids      assignedIDs
+
+	llmRoutes []string // the labels of the routes that a limit with llm_tokens can apply to
 }
 
 // common is the part of a [Set] that all its routes use. A stream keeps its [Route] alive after a reload, so this part
@@ -131,6 +133,11 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 			r.failedAuth = &l.Limit
 			r.errFailedAuth = problem.RateLimited.Because("too many failed logins; %w", l.describe())
 		}
+	}
+
+	countsTokens := func(l *Limit) bool { return l.CostFrom == config.LLMTokens }
+	if slices.ContainsFunc(r.All, countsTokens) || slices.ContainsFunc(r.OfPlans, countsTokens) {
+		s.llmRoutes = append(s.llmRoutes, r.label)
 	}
 
 	// Find the limits that can be checked before the user is known.

@@ -154,8 +154,8 @@ routes:
 	}
 }
 
-// A successful response without a credible usage costs the configured 100, whatever the client has done before, and
-// however it shapes its request.
+// A successful response without a credible usage costs at least the configured 100, whatever the client has done
+// before, and however it shapes its request.
 func TestClientsCannotMakeTokensCheap(t *testing.T) {
 	t.Parallel()
 	node, upstream := nodetest.Start(t, `
@@ -178,12 +178,12 @@ routes:
 	}{
 		// A cheap first request does not lower the cost of later ones, be they large or small.
 		{team: "tiny", requestBytes: 10, response: `{"usage":{"total_tokens":1}}`, wantCost: 1},
-		{team: "tiny", requestBytes: 200_000, response: `{"a": 1}`, wantCost: 100},
+		{team: "tiny", requestBytes: 200_000, response: `{"a": 1}`, wantCost: 100 * 100}, // the most for a prompt,
 		{team: "tiny", requestBytes: 10, response: `{}`, wantCost: 100},
 		// A usage of 0 is not credible.
-		{team: "zeros", requestBytes: 4000, response: `{"usage":{"total_tokens":0}}`, wantCost: 100},
-		// Neither the length of a response nor the compression of a request changes the cost.
-		{team: "long", response: `"` + strings.Repeat("a", 99_998) + `"`, wantCost: 100},
+		{team: "zeros", requestBytes: 4000, response: `{"usage":{"total_tokens":0}}`, wantCost: 4000 / 4},
+		// A long response costs more, and a compressed request no less.
+		{team: "long", response: `"` + strings.Repeat("a", 8000) + `"`, wantCost: 100 + 8000/4},
 		{team: "compressed", requestBytes: 50, headers: gzipped, response: `{}`, wantCost: 100},
 		{team: "compressed", requestBytes: 50, headers: gzipped, response: `{"usage":{"total_tokens":7}}`, wantCost: 7},
 		{

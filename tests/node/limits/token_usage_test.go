@@ -17,7 +17,7 @@ import (
 func startBudget(t *testing.T, contentType, response string) *harness.Node {
 	t.Helper()
 	node, provider := nodetest.Start(t, `routes:
-  - path: /a
+  - path: "/*"
     upstream: "${UPSTREAM}"
     rate_limit: {name: tokens, key_by: global, quota: 100000, per: month, cost: 100, cost_from: llm_tokens}`)
 	provider.Handle(func(w http.ResponseWriter, _ *http.Request) {
@@ -78,13 +78,13 @@ func TestUsageIsUnderstoodOrCountedAsUnknown(t *testing.T) {
 	// An error is free.
 	f(events, `data: {"error":{}}`+"\n\n", tokenCost{tokens: 0})
 
-	// A document without a known usage costs the configured 100.
-	f(document, `{"usage":{"units":2527}}`, tokenCost{tokens: 100, unknown: 1})
-	f(document, `{"usage":{"total_tokens":0}}`, tokenCost{tokens: 100, unknown: 1})
+	// A document without a known usage costs an estimate: a token for four bytes of the prompt.
+	f(document, `{"usage":{"units":2527}}`, tokenCost{tokens: promptBytes / 4, unknown: 1})
+	f(document, `{"usage":{"total_tokens":0}}`, tokenCost{tokens: promptBytes / 4, unknown: 1})
 
-	// A stream without one costs an estimate: a token for four bytes of the prompt, and one for each event.
+	// In a stream, each event adds at least one.
 	f(events, "data: {}\n\n", tokenCost{tokens: promptBytes/4 + 1, unknown: 1})
-	// The gateway cannot read Bedrock's binary stream, so it counts no events.
+	// This binary stream ends before its first event.
 	f("application/vnd.amazon.eventstream", "\x00\x00", tokenCost{tokens: promptBytes / 4, unknown: 1})
 }
 
@@ -100,9 +100,11 @@ func TestStoredResponseIsNotChargedAgain(t *testing.T) {
 		headers    []string
 		wantTokens int
 	}{
-		// These are free. The gateway knows the parameters of the second one to be options; any other may be a prompt.
+		// These are free. The gateway knows these parameters to be options; any other may be a prompt.
 		{name: "read", method: "GET", url: "/a"},
 		{name: "options", method: "GET", url: "/a?api-version=1&stream=true&starting_after=4&include%5B%5D=a"},
+		{name: "options of Gemini", method: "GET", url: "/a?stream=true&last_event_id=4&include_input=true"},
+		{name: "page of a list", method: "GET", url: "/a?limit=20&after_id=m&pageSize=20&pageToken=a"},
 
 		{name: "POST", method: "POST", url: "/a", wantTokens: usage},
 		{name: "prompt in the body", method: "GET", url: "/a", body: "Hi", wantTokens: usage},

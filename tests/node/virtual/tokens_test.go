@@ -91,9 +91,11 @@ func expectCosts(t *testing.T, prompts []prompt) {
 }
 
 // A client can ask for a stream without usage. It then pays a token for 4 bytes of its prompt, but at least the
-// configured cost of 100, and a token for each JSON event.
+// configured cost of 100, and a token for 4 bytes of the response's text, but at least one for each JSON event.
 func TestTokensWithoutUsageAreEstimated(t *testing.T) {
 	t.Parallel()
+	longEvent := `data: {"id":"event-1","text":"` + strings.Repeat("a", 400) + `"}` + "\n\n"
+
 	expectCosts(t, []prompt{
 		{
 			name:     "stream without usage",
@@ -134,9 +136,42 @@ func TestTokensWithoutUsageAreEstimated(t *testing.T) {
 			wantCost: 7,
 		},
 
-		// A complete response that is no stream keeps the configured cost.
-		{name: "upload", bytes: 3 << 20, provider: respondWith("application/json", `{"id":"file-1"}`), wantCost: 100},
-		{name: "audio", bytes: 2000, provider: respondWith("audio/mpeg", strings.Repeat("a", 600_000)), wantCost: 100},
+		{
+			name:     "long events",
+			bytes:    2000,
+			provider: streamOf(strings.Repeat(longEvent, 5)),
+			wantCost: 2000/4 + 5*400/4, // the IDs are no text
+		},
+		{
+			name:     "document",
+			bytes:    2000,
+			provider: respondWith("application/json", `{"answer":"`+strings.Repeat("a", 8000)+`"}`),
+			wantCost: 2000/4 + 8000/4,
+		},
+		{
+			name:     "image in a document",
+			bytes:    2000,
+			provider: respondWith("application/json", `{"image":"`+strings.Repeat("a", 1<<20)+`"}`),
+			wantCost: 2000/4 + 100*100, // a response counts at most 100 times the configured cost too
+		},
+		{
+			name:     "embedding",
+			bytes:    2000,
+			provider: respondWith("application/json", `{"values":[`+strings.Repeat("0.0123,", 3000)+`0]}`),
+			wantCost: 2000 / 4, // numbers are no text
+		},
+		{
+			name:     "plain text",
+			bytes:    2000,
+			provider: respondWith("text/plain", strings.Repeat("a", 8000)),
+			wantCost: 2000/4 + 8000/4,
+		},
+		{
+			name:     "audio",
+			bytes:    2000,
+			provider: respondWith("audio/mpeg", strings.Repeat("a", 512_000)),
+			wantCost: 2000/4 + 512_000/256,
+		},
 	})
 }
 
@@ -241,10 +276,16 @@ func TestStreamWithContentIsBilledDespiteAnError(t *testing.T) {
 			wantCost: 2000/4 + 1, // the text is content, but only the error is a JSON event
 		},
 		{
-			// This event and that of the next case only look like errors.
+			// This event and those of the next cases only look like errors.
 			name:     "error that a model has written",
 			bytes:    2000,
 			provider: streamOf(`data: {"text":"{\"error\":{}}"}` + "\n\n"),
+			wantCost: 2000/4 + 14/4, // the text has 14 bytes
+		},
+		{
+			name:     "error that is empty",
+			bytes:    2000,
+			provider: streamOf(`data: {"error":"","text":"Hi"}` + "\n\n"),
 			wantCost: 2000/4 + 1,
 		},
 		{

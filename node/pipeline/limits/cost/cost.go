@@ -12,7 +12,6 @@ import (
 	"context"
 	"errors"
 	"math"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,18 +23,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
-const (
-	// maxHeaderCost bounds the cost in a header, so that the conversion to int cannot overflow.
-	maxHeaderCost = 1 << 40
-
-	// bytesPerToken is the size of a language model's token, for estimates. It is the rule of thumb that OpenAI and
-	// Google give for English text.
-	bytesPerToken = 4
-
-	// maxPromptCosts caps the estimated tokens of a prompt, as a multiple of the limit's configured cost. The estimate
-	// is based on the request's size, so it would be far too high for images, which have many bytes and few tokens.
-	maxPromptCosts = 100
-)
+// maxHeaderCost bounds the cost in a header, so that the conversion to int cannot overflow.
+const maxHeaderCost = 1 << 40
 
 // IsInBody reports whether a value of cost_from finds the cost in the body of the response. That body must be complete
 // and uncompressed.
@@ -51,6 +40,9 @@ type costMeter struct {
 	value    int          // in tokens
 	known    bool         // the response has reported a cost, so value is valid
 	isStream bool         // the body is server-sent events, NDJSON, a WebSocket or Bedrock's binary event stream
+	isMedia  bool         // the body is audio, an image or a video
+
+	headerTokens int // the tokens that a language model has reported in headers
 }
 
 // Add sets up the meter for a value of cost_from, unless there is one, and lets it read the headers of the response.
@@ -66,6 +58,7 @@ func (m *Meters) Add(from string, resp *fasthttp.Response) {
 		c.readHeader(resp, name)
 	case config.LLMTokens:
 		c.watchBody(resp, meter.LLMTokens)
+		c.headerTokens = bedrockTokens(&resp.Header)
 	case "json":
 		c.watchBody(resp, name)
 	}
@@ -85,20 +78,30 @@ func (c *costMeter) readHeader(resp *fasthttp.Response, name string) {
 }
 
 // watchBody prepares to find the cost in the body, with an expression for [meter.New]. The body must be uncompressed
-// JSON or server-sent events. Other content types are ignored, because a client or a model could have written text in
-// them that looks like a cost.
+// JSON, server-sent events or Bedrock's event stream. Other content types are ignored, because a client or a model
+// could have written text in them that looks like a cost.
 func (c *costMeter) watchBody(resp *fasthttp.Response, expression string) {
 	contentType := mediaType(resp)
-	isEventStream := contentType == "text/event-stream"
-	isJSON := strings.HasSuffix(contentType, "json")
-	if (isEventStream || isJSON) && len(resp.Header.ContentEncoding()) == 0 {
-		c.json = meter.New(expression, isEventStream)
+	format := meter.JSON
+	switch contentType {
+	case "text/event-stream":
+		format = meter.ServerSentEvents
+	case "application/vnd.amazon.eventstream":
+		format = meter.AmazonEventStream
 	}
 
-	isNDJSON := strings.HasSuffix(contentType, "ndjson")
+	hasEvents := format != meter.JSON
+	isJSON := strings.HasSuffix(contentType, "json")
+	if (hasEvents || isJSON) && len(resp.Header.ContentEncoding()) == 0 {
+		c.json = meter.New(expression, format)
+	}
+
+	isNDJSON := strings.HasSuffix(contentType, "ndjson") || contentType == "application/stream+json"
 	isWebSocket := resp.StatusCode() == fasthttp.StatusSwitchingProtocols
-	isBedrockStream := contentType == "application/vnd.amazon.eventstream"
-	c.isStream = isEventStream || isNDJSON || isWebSocket || isBedrockStream
+	c.isStream = hasEvents || isNDJSON || isWebSocket
+
+	topLevelType, _, _ := strings.Cut(contentType, "/")
+	c.isMedia = topLevelType == "audio" || topLevelType == "image" || topLevelType == "video"
 }
 
 // mediaType returns the Content-Type of a response in lower case, without parameters.
@@ -124,7 +127,8 @@ func (m Meters) ReadBody(part []byte) {
 // Exchange is a finished request with its response.
 type Exchange struct {
 	Method            string
-	HasMethodOverride bool   // a header such as X-HTTP-Method-Override names another method
+	HasMethodOverride bool // a header such as X-HTTP-Method-Override names another method
+	Path              string
 	Query             string // is empty, or begins with "?"
 	RequestBytes      int64  // the size of the request body, as received
 
@@ -140,6 +144,9 @@ type Cost struct {
 	Tokens     int
 	IsKnown    bool // Tokens is valid
 	IsEstimate bool // the response has not reported the cost
+
+	// IsUsageMissing means that a language model has responded in full and with success, but without a known usage.
+	IsUsageMissing bool
 }
 
 // Cost returns what a served request has cost. baseCost is the cost in the configuration, in tokens.
@@ -163,8 +170,7 @@ func (m Meters) Cost(from string, baseCost int, ex *Exchange) Cost {
 	hasTimedOut := ex.Err != nil && ex.Status == fasthttp.StatusGatewayTimeout
 	hasGivenUp := errors.Is(ex.Err, context.Canceled) || hasTimedOut
 	if from == config.LLMTokens && (ex.Status < fasthttp.StatusBadRequest || hasGivenUp) {
-		tokens, isEstimate := c.llmTokens(baseCost, ex.RequestBytes, ex.IsCutShort || hasGivenUp)
-		return Cost{Tokens: tokens, IsKnown: true, IsEstimate: isEstimate}
+		return c.llmCost(baseCost, ex, hasGivenUp)
 	}
 
 	// Upstreams report no cost with an error, so such a request is free. If the gateway or the client has given up, the
@@ -172,60 +178,4 @@ func (m Meters) Cost(from string, baseCost int, ex *Exchange) Cost {
 	isUpstreamError := ex.Err == nil && ex.Status >= fasthttp.StatusBadRequest
 	isKnown := (c.known || isUpstreamError) && c.value >= 0
 	return Cost{Tokens: c.value, IsKnown: isKnown, IsEstimate: !isKnown}
-}
-
-// llmTokens returns the usage that a language model has reported, or an estimate. cost is the cost in the
-// configuration.
-//
-// An estimate is needed because clients can ask for a stream without usage, or disconnect before it arrives. Some
-// servers also send zeros instead of no usage.
-func (c *costMeter) llmTokens(cost int, requestBytes int64, isCutShort bool) (tokens int, isEstimate bool) {
-	var events int
-	var hasError, hasContent bool
-	if c.isStream && c.json != nil {
-		events, hasError, hasContent = c.json.Events()
-	}
-
-	switch {
-	case hasError && !hasContent:
-		return 0, false
-	case hasError || isCutShort || (c.isStream && c.value == 0):
-		// A broken stream may have reported only its input. So estimate the prompt, and count a token for each event.
-		prompt := min(int(requestBytes/bytesPerToken), maxPromptCosts*cost)
-		return max(c.value, max(cost, prompt)+events), true
-	case c.value == 0:
-		return cost, true
-	}
-	return c.value, false
-}
-
-// IsRetrieval reports whether a request only reads what a provider has stored, as GET /v1/responses/ID does. The usage
-// in its response belongs to an earlier request.
-//
-// The method alone does not show that: a GET can carry a prompt in a body, a WebSocket or a query parameter.
-func (m Meters) IsRetrieval(ex *Exchange) bool {
-	isPlainGet := ex.Method == fasthttp.MethodGet && !ex.HasMethodOverride
-	if !isPlainGet || ex.RequestBytes > 0 || ex.Status == fasthttp.StatusSwitchingProtocols {
-		return false
-	}
-
-	// Reading the result of a background job is charged. The request that starts the job can finish before its usage is
-	// known, so the job would otherwise be free. Every read is charged, because no node knows whether the job has been
-	// paid for already.
-	for _, c := range m {
-		if c.from != config.LLMTokens || c.json == nil || !c.json.IsBackground() {
-			continue
-		}
-		if tokens, _ := c.json.Value(); tokens > 0 || ex.IsCutShort {
-			return false
-		}
-	}
-
-	// Any parameter other than these options could be a prompt.
-	parameters, err := url.ParseQuery(strings.TrimPrefix(ex.Query, "?"))
-	options := []string{"api-version", "include", "include[]", "include_obfuscation", "starting_after", "stream"}
-	for _, name := range options {
-		parameters.Del(name)
-	}
-	return err == nil && len(parameters) == 0
 }

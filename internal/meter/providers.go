@@ -1,0 +1,146 @@
+package meter
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// LLMTokens is the expression for all input and output tokens in the responses of language models.
+const LLMTokens = openAITokens + "|" + geminiTokens + "|" + anthropicTokens + "|" + bedrockTokens + "|" + cohereTokens
+
+const (
+	// The total of a response excludes its image tool. A stream of Responses has both under response. Some compatible
+	// servers report no total.
+	openAITokens = "usage.total_tokens+tool_usage.image_gen.total_tokens" +
+		"|response.usage.total_tokens+response.tool_usage.image_gen.total_tokens" +
+		"|usage.prompt_tokens+usage.completion_tokens"
+
+	// Embeddings have no total. A plain interaction has usage.total_tokens, like OpenAI. Its stream has the total in
+	// the last event, and can have running totals in the deltas.
+	geminiTokens = "usageMetadata.totalTokenCount|usageMetadata.promptTokenCount" +
+		"|interaction.usage.total_tokens|metadata.total_usage.total_tokens"
+
+	// Anthropic reports no total, and its input_tokens excludes cached tokens, so add up the parts. In a stream, the
+	// input tokens are in the first event, under message. Only the iterations include the tokens of a compaction.
+	anthropicTokens = "usage.input_tokens+usage.cache_creation_input_tokens+usage.cache_read_input_tokens" +
+		"+usage.output_tokens" +
+		"|message.usage.input_tokens+message.usage.cache_creation_input_tokens+message.usage.cache_read_input_tokens" +
+		"+usage.output_tokens" +
+		"|usage.iterations[].input_tokens+usage.iterations[].cache_creation_input_tokens" +
+		"+usage.iterations[].cache_read_input_tokens+usage.iterations[].output_tokens"
+
+	// Converse and its stream, then the last chunk of InvokeModel's stream. The input excludes cached tokens.
+	bedrockTokens = "usage.totalTokens" +
+		"|usage.inputTokens+usage.cacheReadInputTokens+usage.cacheWriteInputTokens+usage.outputTokens" +
+		"|amazon-bedrock-invocationMetrics.inputTokenCount+amazon-bedrock-invocationMetrics.outputTokenCount" +
+		"+amazon-bedrock-invocationMetrics.cacheReadInputTokenCount" +
+		"+amazon-bedrock-invocationMetrics.cacheWriteInputTokenCount"
+
+	// Chat v2 and its stream, then Chat v1 or Embed, and a stream of v1.
+	cohereTokens = "usage.billed_units.input_tokens+usage.billed_units.output_tokens" +
+		"|delta.usage.billed_units.input_tokens+delta.usage.billed_units.output_tokens" +
+		"|meta.billed_units.input_tokens+meta.billed_units.image_tokens+meta.billed_units.output_tokens" +
+		"|response.meta.billed_units.input_tokens+response.meta.billed_units.output_tokens"
+)
+
+// These patterns recognize the events of a language model that have no generated content: errors, and bookkeeping such
+// as pings. They see the beginning of an event, without white space. All other events count as content, so that a
+// response in an unknown format is never mistaken for an empty one that costs nothing.
+var (
+	errorEvent = regexp.MustCompile(`^\{("error":(\{|"[^"])|"type":"(error|response\.failed)")`)
+	emptyEvent = regexp.MustCompile(`^($|\[DONE]|\{"type":"(ping|message_start|content_block_start|` +
+		`response\.(created|in_progress|output_item\.added|content_part\.added))")|` +
+		`"delta":\{"role":"assistant"(,"content":(""|null))?(,"refusal":null)?}`)
+)
+
+// isEnvelopeKey reports whether a key has an identifier, a label or padding. Streams repeat these in every event, where
+// they are many times longer than the generated text.
+func isEnvelopeKey(key []byte) bool {
+	switch string(key) {
+	case "id", "item_id", "event_id", "responseId", "object", "type", "event_type", "role", "status", "finish_reason",
+		"model", "modelVersion", "provider", "system_fingerprint", "service_tier", "created_at", "obfuscation", "p":
+		return true
+	}
+	return false
+}
+
+// markers are the fields that say what kind of response a provider has sent.
+type markers struct {
+	background []*field // true in OpenAI's background mode
+	otherUnits []*field // what Cohere bills instead of tokens
+
+	object           *field
+	status           *field
+	eventType        *field // of the current event in a stream of Gemini's Interactions
+	interactionInput *field // a count that only Gemini's Interactions have
+}
+
+func newMarkers(m *Meter) markers {
+	return markers{
+		background: []*field{m.field("background"), m.field("response.background")},
+		otherUnits: []*field{
+			m.field("meta.billed_units.search_units"),
+			m.field("meta.billed_units.classifications"),
+			m.field("meta.billed_units.images"),
+		},
+		object:           m.field("object"),
+		status:           m.field("status"),
+		eventType:        m.field("event_type"),
+		interactionInput: m.field("usage.total_input_tokens"),
+	}
+}
+
+// MayBeBackground reports whether the response may describe a job that runs in the background. OpenAI marks these.
+// Gemini does not, so each of its interactions may be one.
+func (m *Meter) MayBeBackground() bool {
+	isInteraction := m.hasInteractionEvent || m.markers.object.text == "interaction" || m.markers.interactionInput.found
+	return isInteraction || slices.ContainsFunc(m.markers.background, func(f *field) bool { return f.isTrue })
+}
+
+// IsUnfinished reports whether the response is the status of a job that has not finished.
+func (m *Meter) IsUnfinished() bool {
+	status := m.markers.status.text
+	return m.format == JSON && (status == "queued" || status == "in_progress")
+}
+
+// HasOtherUnits reports whether the response is billed in another unit than tokens, as Cohere's Rerank is.
+func (m *Meter) HasOtherUnits() bool {
+	return slices.ContainsFunc(m.markers.otherUnits, func(f *field) bool { return f.value > 0 })
+}
+
+// Output describes what a language model has sent.
+type Output struct {
+	Events     int  // how many documents were JSON
+	TextBytes  int  // the size of the strings that the model may have generated
+	HasError   bool // some event was an error
+	HasContent bool // some event had content
+}
+
+// Output describes a response after its last byte was written.
+func (m *Meter) Output() Output {
+	m.endEvent()
+	return m.output
+}
+
+// endEvent classifies the current event, and prepares for the next one.
+func (m *Meter) endEvent() {
+	// Gemini puts the type at the end of an event, where the patterns may not see it.
+	eventType := m.markers.eventType.text
+	if strings.HasPrefix(eventType, "interaction.") || strings.HasPrefix(eventType, "step.") {
+		m.hasInteractionEvent = true
+	}
+
+	switch {
+	case eventType == "error" || errorEvent.Match(m.head):
+		m.output.HasError = true
+	case eventType == "interaction.created" || eventType == "interaction.status_update" || emptyEvent.Match(m.head):
+	default:
+		m.output.HasContent = true
+		m.output.TextBytes += m.textBytes
+	}
+
+	m.head = m.head[:0]
+	m.textBytes = 0
+	m.markers.eventType.text = ""
+}
