@@ -197,8 +197,9 @@ func TestOpenAISDK(t *testing.T) {
 // input, 5,000 written to the cache, 40,000 read from it and 1,000 of output: 50,000 in all.
 func TestAnthropicSDK(t *testing.T) {
 	t.Parallel()
-	// The example is for OpenAI. Anthropic has another header for the provider's key.
+	// The example is for OpenAI. Anthropic has another path, and another header for the provider's key.
 	node := startGuide(t,
+		"/v1/responses", "/v1/messages",
 		`Authorization: "Bearer `, `X-Api-Key: "`,
 		"1000000", "100000") // a budget for two messages
 	client := anthropic.NewClient(
@@ -235,8 +236,10 @@ func TestAnthropicSDK(t *testing.T) {
 // stream reports 49,001 tokens and then 50,000.
 func TestGeminiSDK(t *testing.T) {
 	t.Parallel()
-	// The example is for OpenAI. Gemini has another header for the provider's key.
-	node := startGuide(t, `Authorization: "Bearer `, `X-Goog-Api-Key: "`)
+	// The example is for OpenAI. Gemini has other paths, and another header for the provider's key.
+	node := startGuide(t,
+		"/v1/responses", "/v1/models/*",
+		`Authorization: "Bearer `, `X-Goog-Api-Key: "`)
 	client, err := genai.NewClient(t.Context(), &genai.ClientConfig{
 		APIKey:      "key-of-ann",
 		Backend:     genai.BackendGeminiAPI,

@@ -17,7 +17,6 @@ import (
 
 	"github.com/anthropics/anthropic-sdk-go/v2"
 	anthropicoption "github.com/anthropics/anthropic-sdk-go/v2/option"
-	"github.com/coder/websocket"
 	"github.com/openai/openai-go/v3"
 	"github.com/openai/openai-go/v3/option"
 	"github.com/openai/openai-go/v3/responses"
@@ -77,17 +76,8 @@ func (p *providers) serve(t *testing.T, name, keyHeader string) string {
 	return server.URL
 }
 
-// respondEmpty sends the least that the SDKs accept. Only Gemini's uploads and live sessions need more than {}.
+// respondEmpty sends the least that the SDKs accept. Only Gemini's uploads need more than {}.
 func respondEmpty(w http.ResponseWriter, r *http.Request) {
-	if r.Header.Get("Upgrade") != "" {
-		if conn, err := websocket.Accept(w, r, nil); err == nil {
-			_, _, _ = conn.Read(r.Context())
-			_ = conn.Write(r.Context(), websocket.MessageText, []byte(`{"setupComplete": {}}`))
-			_ = conn.Close(websocket.StatusNormalClosure, "")
-		}
-		return
-	}
-
 	_, _ = io.Copy(io.Discard, r.Body)
 	w.Header().Set("Content-Type", "application/json")
 	body := `{}`
@@ -127,6 +117,14 @@ func (p *providers) expect(t *testing.T, err error, want ...string) {
 	}
 }
 
+// expectRefusal checks that a call of an SDK has failed without reaching a provider.
+func (p *providers) expectRefusal(t *testing.T, call string, err error) {
+	t.Helper()
+	if got := p.takeReceived(); err == nil || len(got) > 0 {
+		t.Errorf("%s: got the requests %q and the error %v, want only an error", call, got, err)
+	}
+}
+
 // largeFile is larger than the default of max_body_bytes, and than the chunks of 8 MiB in which Gemini's SDK uploads.
 func largeFile() io.Reader { return bytes.NewReader(make([]byte, 9<<20)) }
 
@@ -154,11 +152,8 @@ func TestOpenAICallsReachOnlyOpenAI(t *testing.T) {
 	_, err = client.Files.New(ctx, openai.FileNewParams{File: largeFile()})
 	p.expect(t, err, "OpenAI: POST /v1/files")
 
-	_, err = client.Uploads.New(ctx, openai.UploadNewParams{})
-	p.expect(t, err, "OpenAI: POST /v1/uploads")
-
 	_, err = client.Batches.New(ctx, openai.BatchNewParams{})
-	p.expect(t, err, "OpenAI: POST /v1/batches")
+	p.expectRefusal(t, "a batch", err)
 }
 
 func TestAnthropicCallsReachOnlyAnthropic(t *testing.T) {
@@ -175,7 +170,7 @@ func TestAnthropicCallsReachOnlyAnthropic(t *testing.T) {
 	p.expect(t, err, "Anthropic: POST /v1/messages/count_tokens")
 
 	_, err = client.Messages.Batches.New(ctx, anthropic.MessageBatchNewParams{})
-	p.expect(t, err, "Anthropic: POST /v1/messages/batches")
+	p.expectRefusal(t, "a batch", err)
 
 	_, err = client.Models.List(ctx, anthropic.ModelListParams{})
 	p.expect(t, err, "Anthropic: GET /v1/models")
@@ -184,7 +179,7 @@ func TestAnthropicCallsReachOnlyAnthropic(t *testing.T) {
 	p.expect(t, err, "Anthropic: POST /v1/files")
 
 	_, err = client.Beta.Skills.List(ctx, anthropic.BetaSkillListParams{})
-	p.expect(t, err, "Anthropic: GET /v1/skills")
+	p.expectRefusal(t, "the list of skills", err)
 }
 
 func TestGeminiCallsReachOnlyGemini(t *testing.T) {
@@ -218,7 +213,7 @@ func TestGeminiCallsReachOnlyGemini(t *testing.T) {
 
 	beta := connect(genai.HTTPOptions{BaseURL: baseURL, APIVersion: "v1beta"})
 	_, err = beta.Caches.Create(ctx, "m", &genai.CreateCachedContentConfig{Contents: text})
-	p.expect(t, err, "Gemini: POST /v1beta/cachedContents")
+	p.expectRefusal(t, "a cache", err)
 
 	// Unless the scheme is ws, the SDK connects with TLS.
 	live := connect(genai.HTTPOptions{BaseURL: strings.Replace(baseURL, "http:", "ws:", 1)})
@@ -226,7 +221,7 @@ func TestGeminiCallsReachOnlyGemini(t *testing.T) {
 	if err == nil {
 		defer session.Close()
 	}
-	p.expect(t, err, "Gemini: GET /ws/google.ai.generativelanguage.v1.GenerativeService.BidiGenerateContent")
+	p.expectRefusal(t, "a live session", err)
 }
 
 // A user who forgets the prefix must get an error, and must not send a prompt to whichever provider has /v1.
