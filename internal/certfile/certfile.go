@@ -48,6 +48,7 @@ type Reloader struct {
 
 	mu        sync.Mutex
 	current   *tls.Certificate
+	err       error // of the last reload
 	lastState [2]fileState
 	lastCheck time.Time
 }
@@ -84,6 +85,13 @@ func (c *Reloader) Certificate() *tls.Certificate {
 	return c.current
 }
 
+// Err returns why the files have not replaced the current certificate, or nil if they have.
+func (c *Reloader) Err() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.err
+}
+
 func (c *Reloader) refreshLocked() {
 	states := c.fileStates()
 	if states == c.lastState {
@@ -95,6 +103,7 @@ func (c *Reloader) refreshLocked() {
 	if err == nil {
 		c.current = next
 	}
+	c.err = err
 	c.onReload(err)
 }
 
