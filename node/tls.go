@@ -151,6 +151,7 @@ func (n *Node) certificateStatuses() []acme.Status {
 
 	all := []acme.Status{}
 	served := map[string][]*tls.Certificate{}
+	reloadFailures := map[string]string{}
 	for _, status := range domains {
 		all = append(all, status)
 		served[status.Domain] = servedFor(status.Domain)
@@ -181,10 +182,15 @@ func (n *Node) certificateStatuses() []acme.Status {
 			all = append(all, acme.Status{Domain: name})
 		}
 		served[name] = append(served[name], certificates...)
+
+		if err := n.certificateFiles[i].Err(); err != nil {
+			reloadFailures[name] = err.Error()
+		}
 	}
 
 	byExpiry := func(a, b *tls.Certificate) int { return a.Leaf.NotAfter.Compare(b.Leaf.NotAfter) }
 	for i, status := range all {
+		all[i].ReloadFailure = reloadFailures[status.Domain]
 		if certificates := served[status.Domain]; len(certificates) > 0 {
 			first := slices.MinFunc(certificates, byExpiry).Leaf
 			all[i].NotBefore = first.NotBefore

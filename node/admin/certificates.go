@@ -41,7 +41,7 @@ func (s *Server) renewCertificate(c fiber.Ctx) error {
 		Action:  audit.RenewCertificate,
 		Subject: domain,
 		Old:     cmp.Or(before.Serial, "none"),
-		New:     "ordered",
+		New:     "requested",
 	})
 	return sendJSON(c, fiber.StatusOK, before)
 }

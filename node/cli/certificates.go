@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"net/http"
 	"slices"
@@ -37,7 +38,7 @@ revoke the old one. Let's Encrypt issues five certificates a week for a domain.`
 // listCertificates returns all certificates twice: as a value for --json, and as table rows. See [app.listCommand].
 func listCertificates(view *status.View) (_ any, rows []string) {
 	for _, c := range view.Certificates {
-		rows = append(rows, row(c.Domain, c.Expires, c.Failure))
+		rows = append(rows, row(c.Domain, c.Expires, cmp.Or(c.Failure, c.ReloadFailure)))
 	}
 	return view.Certificates, rows
 }

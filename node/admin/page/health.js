@@ -85,6 +85,8 @@ function certificatesItem(state) {
 
 /** Follows the alert GatewayCertificateExpires: 14 days or a sixth of the lifetime are left, whichever is less. */
 function expiresSoon(certificate, now) {
+  if (!certificate.expires) return true; // there is none yet
+
   const lifetime = certificate.not_before ? between(certificate.not_before, certificate.expires) : Infinity;
   return between(now, certificate.expires) < Math.min(certificateWarningTime, lifetime / 6);
 }

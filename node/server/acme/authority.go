@@ -76,7 +76,7 @@ func (a *authority) account(ctx context.Context, s *session) (acme.Account, erro
 
 	account, err := a.register(ctx, s)
 	if err != nil {
-		err = fmt.Errorf("cannot register an account: %w", s.withRetryAfter(err))
+		err = fmt.Errorf("cannot register or look up the account: %w", s.withRetryAfter(err))
 	}
 	if ctx.Err() == nil { // the end of one order is no failure of the others
 		retryAt := time.Now().Add(max(registrationPause, retryAfter(err)))
@@ -105,6 +105,9 @@ func (a *authority) register(ctx context.Context, s *session) (acme.Account, err
 	account, err := s.NewAccount(ctx, account)
 	if hasType(err, acme.ProblemTypeExternalAccountRequired) {
 		return account, errors.New("this certificate authority needs server.tls.acme.external_account")
+	}
+	if a.options.ExternalAccount.KeyID != "" && s.isRefused(err) {
+		return account, errors.New("check server.tls.acme.external_account; " + describe(err))
 	}
 	return account, err
 }

@@ -9,6 +9,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"time"
@@ -153,6 +154,10 @@ func (o *ordering) place(ctx context.Context) (acme.Order, error) {
 	if err != nil {
 		return wanted, err
 	}
+	if err := checkProfile(wanted.Profile, directory); err != nil {
+		return wanted, err
+	}
+
 	if o.replaces != nil && directory.RenewalInfo != "" {
 		replacement := wanted
 		replacement.Replaces, _ = acme.ARIUniqueIdentifier(o.replaces.Leaf) // without an ID, it is a plain order
@@ -165,6 +170,19 @@ func (o *ordering) place(ctx context.Context) (acme.Order, error) {
 		}
 	}
 	return o.session.NewOrder(ctx, o.account, wanted)
+}
+
+// checkProfile returns an error if the CA does not offer the profile, which can be empty.
+func checkProfile(profile string, directory acme.Directory) error {
+	var offered []string
+	if directory.Meta != nil {
+		offered = slices.Sorted(maps.Keys(directory.Meta.Profiles))
+	}
+
+	if profile == "" || slices.Contains(offered, profile) {
+		return nil
+	}
+	return fmt.Errorf("server.tls.acme.profile: the certificate authority offers %q, got %q", offered, profile)
 }
 
 // passChallenge completes the authorization at url. It proves control of the domain by having the CA send a challenge,

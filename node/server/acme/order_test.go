@@ -457,6 +457,45 @@ func TestEndlessResponseOfTheAuthorityIsCutOff(t *testing.T) {
 	})
 }
 
+func TestFailureNamesTheSettingThatTheAuthorityRefuses(t *testing.T) {
+	inCluster(t, func(c *cluster) {
+		c.options.Profile = "short"
+		c.options.ExternalAccount = ExternalAccount{KeyID: "shop", HMACKey: []byte("wrong")}
+		c.ca.setFault("account", once(respondWithProblem(403, "unauthorized", "bad signature")))
+		node, _ := c.start()
+
+		for _, want := range []string{
+			"check server.tls.acme.external_account; the certificate authority reports unauthorized: bad signature",
+			`server.tls.acme.profile: the certificate authority offers ["shortlived"], got "short"`,
+		} {
+			time.Sleep(50 * time.Second) // the second attempt is after a minute
+			if got := node.Statuses()[0].Failure; !strings.HasSuffix(got, want) {
+				c.Errorf("got the failure %q, want %q", got, want)
+			}
+		}
+	})
+}
+
+// A node with many domains and a distant Redis needs a long time to restore them all.
+func TestOrdersWaitLongerAfterAnOutageWithManyDomains(t *testing.T) {
+	inCluster(t, func(c *cluster) {
+		c.options.Domains = manyDomains(200)
+		c.ca.setFault("new-order", respondWithProblem(403, "caa", "not allowed"))
+		c.start()
+		time.Sleep(20 * time.Second)
+		c.redis.isDown.Store(true)
+		time.Sleep(2 * time.Minute) // all pauses end meanwhile
+		before := c.ca.countCalls("new-order")
+
+		c.redis.isDown.Store(false)
+		time.Sleep(44 * time.Second) // 15 s, and 150 ms for each domain, less one
+
+		if got := c.ca.countCalls("new-order") - before; got != 0 {
+			c.Errorf("got %d orders, want none yet", got)
+		}
+	})
+}
+
 func TestOrderHasTheProfile(t *testing.T) {
 	inCluster(t, func(c *cluster) {
 		c.options.Profile = "shortlived"

@@ -200,7 +200,7 @@ func TestRenewThatFailsIsReportedAndRepeatedByOtherNodes(t *testing.T) {
 		stop()
 
 		next, _ := c.start()
-		if got := next.Statuses()[0]; got.Failure == "" || got.Serial != "1" {
+		if got := next.Statuses()[0]; got.Failure == "" || got.Serial != "01" {
 			c.Errorf("got %+v, want the old certificate and the failure", got)
 		}
 		time.Sleep(2 * time.Minute)

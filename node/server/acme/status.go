@@ -2,6 +2,7 @@ package acme
 
 import (
 	"cmp"
+	"encoding/hex"
 	"sync/atomic"
 	"time"
 )
@@ -9,7 +10,7 @@ import (
 // Status describes the certificate of a domain.
 type Status struct {
 	Domain  string    `json:"domain"`
-	Expires time.Time `json:"expires"` // the zero time if the domain has no certificate yet
+	Expires time.Time `json:"expires,omitzero"` // the zero time if the domain has no certificate yet
 	// NotBefore is the start of validity of the certificate that Expires describes.
 	NotBefore time.Time `json:"not_before,omitzero"`
 
@@ -23,6 +24,8 @@ type Status struct {
 	NextAttempt time.Time `json:"next_attempt,omitzero"`
 	// StorageFailure says why this node cannot keep the certificate on its disk.
 	StorageFailure string `json:"storage_failure,omitempty"`
+	// ReloadFailure says why this node cannot use the new contents of a certificate file.
+	ReloadFailure string `json:"reload_failure,omitempty"`
 }
 
 // Statuses returns the status of each domain.
@@ -39,8 +42,11 @@ func (m *Manager) status(d *domainState) Status {
 	status := Status{
 		Domain:         d.name,
 		Expires:        c.expiry(),
-		Serial:         c.serial(),
 		StorageFailure: d.diskFailure.text(),
+	}
+
+	if c != nil {
+		status.Serial = hex.EncodeToString(c.Leaf.SerialNumber.Bytes()) // whole bytes, as openssl prints it
 	}
 
 	record := d.attempts.Load()

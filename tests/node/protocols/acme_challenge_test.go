@@ -88,6 +88,6 @@ func TestRenewCommand(t *testing.T) {
 
 	isRepaired.Store(true)
 	expect(0, domain+" has a new certificate", "certificates", "renew", domain)
-	expect(0, `"serial": "8"`, "certificates", "renew", "API.example.com", "--json")
+	expect(0, `"serial": "08"`, "certificates", "renew", "API.example.com", "--json")
 	expect(0, "renew_certificate", "audit")
 }

@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -254,4 +255,21 @@ func TestCertificateFromACMECompetesWithTheFiles(t *testing.T) {
 		t.Errorf("a client with only RSA got the certificate %q, want the file with RSA", got)
 	}
 	expectValidity(t, node, domain, ordered.NotBefore, ordered.NotAfter) // it lasts a day, and so expires first
+}
+
+// One line in the log is easy to miss until the old certificate expires.
+func TestStatusNamesACertificateFileThatCannotBeReloaded(t *testing.T) {
+	t.Parallel()
+	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), domain)
+	config := harness.Config{Server: fmt.Sprintf("tls: {cert_file: %q, key_file: %q}", certFile, keyFile)}
+	node := harness.Start(t, config.YAML())
+
+	if err := os.Truncate(certFile, 100); err != nil {
+		t.Fatal(err)
+	}
+
+	testutil.Eventually(t, "the status names the cut file", func() bool {
+		status := harness.Run(t, nil, "status", "--admin", node.Admin).Stdout
+		return strings.Contains(status, "keeps its old certificate for") && strings.Contains(status, "is incomplete PEM")
+	})
 }
