@@ -26,6 +26,18 @@ var errTooLarge = fmt.Errorf("the file must have at most %d MiB, got more", MaxB
 
 // Read returns the contents of a file, as [Decode] converts them. The error is an [fs.PathError].
 func Read(path string) ([]byte, error) {
+	data, err := ReadBytes(path)
+	if err != nil {
+		return nil, err
+	}
+	if err := rejectAppendedUTF8(data); err != nil {
+		return nil, &fs.PathError{Op: "read", Path: path, Err: err}
+	}
+	return Decode(data), nil
+}
+
+// ReadBytes returns the contents of a file without decoding them. The error is an [fs.PathError].
+func ReadBytes(path string) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
@@ -45,7 +57,25 @@ func Read(path string) ([]byte, error) {
 	if len(data) > MaxBytes {
 		return nil, tooLarge
 	}
-	return Decode(data), nil
+	return data, nil
+}
+
+// rejectAppendedUTF8 rejects a UTF-16 file to which a shell has appended a line in UTF-8. That line would be decoded as
+// Chinese characters, and could vanish in a comment.
+func rejectAppendedUTF8(data []byte) error {
+	if !bytes.HasPrefix(data, []byte("\xff\xfe")) && !bytes.HasPrefix(data, []byte("\xfe\xff")) {
+		return nil
+	}
+
+	last := data[len(data)-2:]
+	endsInUTF8 := last[0] != 0 && last[0] < utf8.RuneSelf && last[1] == '\n'
+	if len(data)%2 == 0 && !endsInUTF8 {
+		return nil
+	}
+	return &check.FieldError{
+		Line: 1 + bytes.Count(WithLF(Decode(data)), []byte("\n")),
+		Text: "must have one encoding, got UTF-16 that ends in another one; save the file as UTF-8",
+	}
 }
 
 // Decode removes a byte order mark, and converts the UTF-16 that it announces to UTF-8. Data without a byte order mark
@@ -58,6 +88,9 @@ func Decode(data []byte) []byte {
 // Text is [Decode] and [WithLF] for data that must be text. The error is a [check.FieldError] with the first line that
 // is in another encoding. It does not quote that line, which may have a secret.
 func Text(data []byte) ([]byte, error) {
+	if err := rejectAppendedUTF8(data); err != nil {
+		return nil, err
+	}
 	text := WithLF(Decode(data))
 
 	number := 0

@@ -53,3 +53,27 @@ func TestLargeFileIsRefused(t *testing.T) {
 		t.Errorf("got %v, want %v", err, errTooLarge)
 	}
 }
+
+func TestUTF16WithAnAppendedLineInUTF8IsRefused(t *testing.T) {
+	t.Parallel()
+	const want = "UTF-16 that ends in another one; save the file as UTF-8 (line 2)"
+
+	for _, form := range []string{"UTF-16 LE and CRLF", "UTF-16 BE"} {
+		for _, appended := range []string{"odd: 1\n", "even: 1\n", "crlf: 12\r\n"} {
+			data := []byte(testutil.SavedForms("a: 1\n# comment")[form] + appended)
+			path := filepath.Join(t.TempDir(), "mixed")
+			if err := os.WriteFile(path, data, 0o600); err != nil {
+				t.Fatal(err)
+			}
+
+			_, readErr := Read(path)
+			_, textErr := Text(data)
+
+			for _, err := range []error{readErr, textErr} {
+				if err == nil || !strings.HasSuffix(err.Error(), want) {
+					t.Errorf("%s and %q: got %v, want an error that ends in %q", form, appended, err, want)
+				}
+			}
+		}
+	}
+}
