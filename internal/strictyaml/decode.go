@@ -452,6 +452,14 @@ func (d *decoder) setText(n *yaml.Node, dst reflect.Value, path, text string) {
 		}
 	}
 
+	if isSecret(dst.Type()) {
+		undecoded, err := expand(n.Value, d.options.Lookup.readUndecoded)
+		if err == nil && undecoded != text {
+			list := strings.TrimRight(path, "[0123456789]")
+			d.undecoded[list] = append(d.undecoded[list], secret.String(undecoded))
+		}
+	}
+
 	if d.key.Is("off") && strings.EqualFold(text, "false") {
 		text = "off"
 	}

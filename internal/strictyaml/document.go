@@ -11,6 +11,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
 // Position is the position of a value in a file. Both numbers start at 1; columns count characters.
@@ -45,6 +46,8 @@ type Document struct {
 	warnings map[string]bool   // see [Document.Warnings]
 	origins  map[string]string // where inherited values came from, by path; see [Document.Inherit]
 
+	undecoded map[string][]secret.String // by path; see [Document.Undecoded]
+
 	// offKeys has each key name that occurs in the path of a section that is off. [Diff] uses it to find the fields
 	// that may be off. It has names rather than paths, so that defaults.retry: off also covers routes[2].retry, which
 	// inherits it.
@@ -64,6 +67,7 @@ func newDocument() *Document {
 		written:   map[string]string{},
 		warnings:  map[string]bool{},
 		origins:   map[string]string{},
+		undecoded: map[string][]secret.String{},
 		offKeys:   map[string]bool{},
 	}
 }
@@ -81,6 +85,10 @@ func (d *Document) warn(warning string) {
 // AsWritten returns a decoded text as the file has it, with ${NAME} instead of the variable's value. Use it to show a
 // text, because variables may hold secrets.
 func (d *Document) AsWritten(text string) string { return cmp.Or(d.written[text], text) }
+
+// Undecoded returns the secrets in the list at a path that were changed by decoding their NAME_FILE. Each has the bytes
+// of its file as they are, including the byte order mark.
+func (d *Document) Undecoded(path string) []secret.String { return d.undecoded[path] }
 
 // Derive records that text was assembled from two decoded texts, and returns text. If first or second has variables,
 // text may contain their secret values. [Document.AsWritten] then returns both as they were written, joined by " + ",

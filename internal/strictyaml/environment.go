@@ -16,10 +16,19 @@ import (
 type Lookup func(name string) (string, bool)
 
 // Read returns the value of the variable NAME. If that is unset or empty, NAME_FILE can name a file with the value, as
-// in Docker's official images. [textfile.Read] decodes the file, and line breaks at its end are removed.
+// in Docker's official images. [textfile.Decode] decodes the file, and line breaks at its end are removed.
 //
 // It is an error if both variables have a value, or if the file is unreadable or empty. Errors never contain the value.
 func (lookup Lookup) Read(name string) (value string, isSet bool, err error) {
+	return lookup.read(name, textfile.Decode)
+}
+
+// readUndecoded is [Lookup.Read], but takes the bytes of a file as they are.
+func (lookup Lookup) readUndecoded(name string) (value string, isSet bool, err error) {
+	return lookup.read(name, func(data []byte) []byte { return data })
+}
+
+func (lookup Lookup) read(name string, decode func([]byte) []byte) (value string, isSet bool, err error) {
 	value, isSet = lookup(name)
 
 	fileVariable := name + "_FILE"
@@ -31,13 +40,13 @@ func (lookup Lookup) Read(name string) (value string, isSet bool, err error) {
 		return "", false, fmt.Errorf("only one of %s and %s may have a value, got both", name, fileVariable)
 	}
 
-	contents, err := textfile.Read(path)
+	contents, err := textfile.ReadBytes(path)
 	if err != nil {
 		// Unwrap removes the path, because somebody may have put the secret itself into the variable.
 		return "", false, fmt.Errorf("%s must name a readable file: %w", fileVariable, errors.Unwrap(err))
 	}
 
-	value = strings.TrimRight(string(contents), "\r\n")
+	value = strings.TrimRight(string(decode(contents)), "\r\n")
 	if strings.TrimSpace(value) == "" {
 		return "", false, fmt.Errorf("%s must name a file with a value, got the empty file %s", fileVariable, path)
 	}
@@ -85,6 +94,7 @@ func (d *Document) DecodeDefault(path, variable string, dst any, options Options
 
 	decoder := newDecoder(newDocument(), options)
 	decoder.warnings = d.warnings
+	decoder.undecoded = d.undecoded
 	decoder.key.Tag = reflect.StructTag(fmt.Sprintf("yaml:%q", path[strings.LastIndex(path, ".")+1:]))
 	target := reflect.ValueOf(dst).Elem()
 
