@@ -16,7 +16,7 @@ import (
 func rejectUnicodeHost(key strictyaml.Key, value string) error {
 	// Use the tag instead of key.Name, which can also be the name of a header or a claim.
 	switch key.Tag.Get("yaml") {
-	case "host", "hosts", "allowed_hosts", "upstream_host", "server_name", "allow_origins",
+	case "host", "hosts", "allowed_hosts", "upstream_host", "server_name", "allow_origins", "domains",
 		"upstream", "url", "jwks_url", "directory_url", "endpoint", "openapi", "resource_metadata",
 		"addrs", "bind", "advertise", "join", "load_balancer":
 	default:

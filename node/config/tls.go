@@ -10,8 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/net/idna"
-
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
@@ -78,12 +76,6 @@ func (c ExternalAccount) Validate() error {
 func (c ACME) Validate() error {
 	var problems []error
 	for i, domain := range c.Domains {
-		if ascii, err := idna.Lookup.ToASCII(domain); err == nil && ascii != strings.ToLower(domain) {
-			problems = append(problems, check.Errorf(fmt.Sprintf("domains[%d]", i),
-				"must be written in Punycode, as %q, got %q", ascii, domain))
-			continue
-		}
-
 		hasOtherCharacters := strings.Trim(domain, "abcdefghijklmnopqrstuvwxyz0123456789-.") != ""
 		hasSeveralLabels := strings.Contains(strings.Trim(domain, "."), ".")
 		if hasOtherCharacters || !hasSeveralLabels || net.ParseIP(domain) != nil {
