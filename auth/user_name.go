@@ -2,9 +2,8 @@ package auth
 
 import (
 	"strings"
-	"unicode"
-	"unicode/utf8"
 
+	"github.com/go-api-gateway-pro/gateway/internal/printable"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -23,13 +22,13 @@ const (
 // has unprintable characters, or would be refused as a pasted JWT. Such a name is replaced by its start and its hash.
 // Otherwise, users who choose their own names could avoid being blocked. An imitation is hashed too.
 func PrintableName(user string) string {
-	isUnprintable := func(r rune) bool { return r == utf8.RuneError || !unicode.IsPrint(r) }
-	if len(user) <= MaxNameBytes && !strings.ContainsFunc(user, isUnprintable) && !IsJWT(user) && !IsImitation(user) {
+	isPrintable := !strings.ContainsFunc(user, printable.IsUnprintable)
+	if len(user) <= MaxNameBytes && isPrintable && !IsJWT(user) && !IsImitation(user) {
 		return user
 	}
 
 	toPrintable := func(r rune) rune {
-		if isUnprintable(r) {
+		if printable.IsUnprintable(r) {
 			return '_'
 		}
 		return r

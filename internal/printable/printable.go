@@ -9,6 +9,10 @@ import (
 	"unicode"
 )
 
+// IsUnprintable reports whether a character must be replaced or escaped. That includes U+FFFD, which is what an invalid
+// byte is decoded as.
+func IsUnprintable(r rune) bool { return !unicode.IsPrint(r) || r == unicode.ReplacementChar }
+
 // Text replaces each unprintable character and each invalid byte by U+FFFD.
 func Text(text string) string { return strings.Map(replace, text) }
 
@@ -23,8 +27,8 @@ func Lines(text string) string {
 }
 
 func replace(r rune) rune {
-	if unicode.IsPrint(r) {
-		return r
+	if IsUnprintable(r) {
+		return unicode.ReplacementChar
 	}
-	return unicode.ReplacementChar
+	return r
 }

@@ -7,12 +7,12 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"unicode"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+	"github.com/go-api-gateway-pro/gateway/internal/printable"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -179,6 +179,6 @@ func (a Account) Validate() error {
 
 // IsAccountName reports whether an account can have this name.
 func IsAccountName(name string) bool {
-	isHidden := func(r rune) bool { return !unicode.IsPrint(r) || r == unicode.ReplacementChar }
-	return name != "" && name != SharedTokenName && len(name) <= maxNameLength && !strings.ContainsFunc(name, isHidden)
+	isPrintable := !strings.ContainsFunc(name, printable.IsUnprintable)
+	return name != "" && name != SharedTokenName && len(name) <= maxNameLength && isPrintable
 }
