@@ -123,7 +123,7 @@ func isForSignatures(k jwkset.JWKMarshal) bool {
 	if len(k.KEYOPS) > 0 && !slices.Contains(k.KEYOPS, jwkset.KeyOpVerify) {
 		return false
 	}
-	if algorithm := jwkAlgorithm(k); algorithm != "" && familyOf(algorithm) == familyNone {
+	if algorithm := CanonicalAlgorithm(string(k.ALG)); algorithm != "" && familyOf(algorithm) == familyNone {
 		return false
 	}
 
@@ -159,14 +159,5 @@ func parseJWK(text []byte) (key, error) {
 	if err != nil {
 		return key{}, fmt.Errorf("cannot be parsed: %w", err)
 	}
-	return newKey(k.KID, jwkAlgorithm(k), jwk.Key())
-}
-
-// jwkAlgorithm returns the alg of a JWK. It translates Ed25519, the newer name from RFC 9864, to EdDSA, which this
-// package uses.
-func jwkAlgorithm(k jwkset.JWKMarshal) string {
-	if k.ALG == "Ed25519" {
-		return "EdDSA"
-	}
-	return string(k.ALG)
+	return newKey(k.KID, CanonicalAlgorithm(string(k.ALG)), jwk.Key())
 }
