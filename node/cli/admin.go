@@ -16,6 +16,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/printable"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
@@ -176,7 +177,7 @@ func (a *app) changeAndShow[T any](method, path string, body any, format func(T)
 	}
 	a.warn(result.Warning)
 
-	if err := a.print(response, sanitize(format(changed))); err != nil {
+	if err := a.print(response, printable.Text(format(changed))); err != nil {
 		return err
 	}
 
@@ -190,6 +191,6 @@ func (a *app) changeAndShow[T any](method, path string, body any, format func(T)
 // warn prints the warning of a response, if there is one.
 func (a *app) warn(warning string) {
 	if warning != "" {
-		fmt.Fprintln(a.stderr, "warning:", sanitize(warning))
+		fmt.Fprintln(a.stderr, "warning:", printable.Text(warning))
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/go-api-gateway-pro/gateway/internal/printable"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
@@ -144,20 +145,20 @@ func describeDifference(d config.Difference) (lines []string) {
 		default:
 			line = fmt.Sprintf("~ %s: %s -> %s", c.Key, c.Old, c.New)
 		}
-		lines = append(lines, sanitize(strings.TrimSuffix(line, ": {}")))
+		lines = append(lines, printable.Text(strings.TrimSuffix(line, ": {}")))
 	}
 
 	for _, warning := range d.OpensAccess {
-		lines = append(lines, "warning: may open access: "+sanitize(warning))
+		lines = append(lines, "warning: may open access: "+printable.Text(warning))
 	}
 	for _, warning := range d.AffectsCustomers {
-		lines = append(lines, "warning: affects customers: "+sanitize(warning))
+		lines = append(lines, "warning: affects customers: "+printable.Text(warning))
 	}
 	for _, key := range d.NeedsRestart {
 		lines = append(lines, "warning: needs a restart: "+key)
 	}
 	for _, key := range d.NotCompared {
-		lines = append(lines, "warning: a placeholder was compared, because a variable is not set: "+sanitize(key))
+		lines = append(lines, "warning: a placeholder was compared, because a variable is not set: "+printable.Text(key))
 	}
 
 	return append(lines, pluralize(len(d.Changes), "change"))

@@ -46,7 +46,7 @@ func row(cells ...any) string {
 				text = cell.Format(time.RFC3339)
 			}
 		default:
-			text = sanitize(fmt.Sprint(cell))
+			text = printable.Text(fmt.Sprint(cell))
 		}
 		texts[i] = cmp.Or(text, "-")
 	}
@@ -104,14 +104,11 @@ func printError(w io.Writer, path string, e *check.FieldError, style term.Style)
 	}
 
 	// A tab becomes one space, so that the caret stays below the right character.
-	source := sanitize(strings.ReplaceAll(e.Source, "\t", " "))
+	source := printable.Text(strings.ReplaceAll(e.Source, "\t", " "))
 	indent := min(column-1, utf8.RuneCountInString(source))
 	fmt.Fprintln(w, style.Dim(fmt.Sprintf("%5d | ", e.Line))+source)
 	fmt.Fprintln(w, style.Dim("      | ")+strings.Repeat(" ", indent)+style.Good("^"))
 }
-
-// sanitize makes text safe to print in one line or one cell of a table.
-func sanitize(text string) string { return printable.Text(text) }
 
 func pluralize(n int, noun string) string {
 	if n == 1 {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/go-api-gateway-pro/gateway/internal/printable"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/internal/textfile"
 	"github.com/go-api-gateway-pro/gateway/node/admin"
@@ -128,7 +129,7 @@ func (a *app) printOutcomes(path string, outcomes []explain.Outcome) error {
 
 		report.Failed++
 		for _, failure := range o.Failures {
-			lines = append(lines, sanitize(fmt.Sprintf("%s:%d: %s: %s", path, o.Line, o.Request, failure)))
+			lines = append(lines, printable.Text(fmt.Sprintf("%s:%d: %s: %s", path, o.Line, o.Request, failure)))
 		}
 		for line := range strings.Lines(o.Result.Text()) {
 			lines = append(lines, "    "+strings.TrimSuffix(line, "\n"))

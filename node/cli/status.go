@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/go-api-gateway-pro/gateway/internal/printable"
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 )
@@ -64,7 +65,7 @@ func describeStatus(view *status.View) []string {
 func describeProblem(p status.Problem) string {
 	lines := strings.Split(strings.TrimSuffix(p.Text+": "+p.Cause, ": "), "\n")
 	for i, line := range lines {
-		lines[i] = sanitize(line)
+		lines[i] = printable.Text(line)
 	}
 	return strings.Join(lines, "\n    ")
 }
