@@ -56,8 +56,9 @@ type field struct {
 
 // container is an open object or array.
 type container struct {
-	kind  byte   // { or [
-	field *field // nil if no path leads through the container
+	kind  byte    // { or [
+	key   keyKind // of the key whose value the container is
+	field *field  // nil if no path leads through the container
 }
 
 // Meter evaluates an expression for one response.
@@ -67,20 +68,22 @@ type Meter struct {
 	markers markers
 	format  Format
 
-	nesting    []container
-	next       *field // field for the value after the last key; nil if no path leads there
-	state      state
-	text       []byte // the current key or number, or a string that a path leads to
-	escaped    bool   // the last byte of a string was a backslash
-	broken     bool   // the document is not JSON
-	isEnvelope bool   // the last key has no generated text; see [isEnvelopeKey]
-	document   int    // how many documents have begun
+	nesting  []container
+	next     *field // field for the value after the last key; nil if no path leads there
+	state    state
+	text     []byte  // the current key or number, or a string that a path leads to
+	escaped  bool    // the last byte of a string was a backslash
+	broken   bool    // the document is not JSON
+	key      keyKind // of the key that the current value belongs to
+	document int     // how many documents have begun
 
 	line   []byte       // the first len(dataField) bytes of the current line of server-sent events
 	binary *eventStream // is nil unless the format is AmazonEventStream
 
 	head                []byte // the beginning of the current event, without white space
-	textBytes           int    // the size of the text in the current event
+	size                Size   // of the current event, without base64Len
+	base64Len           int    // how many base64 characters the current string ends in
+	largestRepeat       Size   // of the events that repeat earlier ones; see [isRepeatEvent]
 	output              Output // of the events that have ended
 	hasInteractionEvent bool   // some event was from Gemini's Interactions
 }
@@ -204,7 +207,7 @@ func (m *Meter) endDocument() {
 	m.state = beforeValue
 	m.escaped = false
 	m.broken = false
-	m.isEnvelope = false
+	m.key = otherKey
 }
 
 // read reads a byte of a document.
@@ -213,7 +216,7 @@ func (m *Meter) read(c byte) {
 		m.head = append(m.head, c)
 	}
 	if m.broken {
-		m.textBytes++
+		m.size.TextBytes++
 		return
 	}
 
@@ -283,20 +286,24 @@ func (m *Meter) readToken(c byte) {
 
 // readString reads a byte of a key or a string value. A value is only kept if a path leads to it.
 func (m *Meter) readString(c byte) {
+	isEscaped := m.escaped
 	switch {
-	case m.escaped:
+	case isEscaped:
 		m.escaped = false
 	case c == '\\':
 		m.escaped = true
 	case c == '"' && m.state == inString:
 		m.state = afterValue
+		m.endBase64()
 		if m.next != nil {
 			m.next.text = string(m.text)
 		}
 		return
 	case c == '"':
 		m.state = afterKey
-		m.isEnvelope = isEnvelopeKey(m.text)
+		if m.nesting[len(m.nesting)-1].key != metadataKey {
+			m.key = classifyKey(m.text)
+		}
 		m.next = m.findKey()
 		return
 	}
@@ -304,8 +311,8 @@ func (m *Meter) readString(c byte) {
 	if m.state == inKey || m.next != nil {
 		m.append(c)
 	}
-	if m.state == inString && !m.isEnvelope {
-		m.textBytes++
+	if m.state == inString {
+		m.measure(c, isEscaped)
 	}
 }
 
@@ -330,7 +337,7 @@ func (m *Meter) open(c byte) {
 		m.document++
 	}
 
-	m.nesting = append(m.nesting, container{kind: c, field: m.next})
+	m.nesting = append(m.nesting, container{kind: c, key: m.key, field: m.next})
 	if c == '{' {
 		m.next = nil
 		m.state = beforeKey
@@ -341,6 +348,7 @@ func (m *Meter) open(c byte) {
 }
 
 func (m *Meter) close() {
+	m.key = m.nesting[len(m.nesting)-1].key
 	m.nesting = m.nesting[:len(m.nesting)-1]
 	m.next = nil
 	m.state = afterValue

@@ -1,6 +1,7 @@
 package meter
 
 import (
+	"cmp"
 	"regexp"
 	"slices"
 	"strings"
@@ -54,15 +55,46 @@ var (
 		`"delta":\{"role":"assistant"(,"content":(""|null))?(,"refusal":null)?}`)
 )
 
-// isEnvelopeKey reports whether a key has an identifier, a label or padding. Streams repeat these in every event, where
-// they are many times longer than the generated text.
-func isEnvelopeKey(key []byte) bool {
-	switch string(key) {
-	case "id", "item_id", "event_id", "responseId", "object", "type", "event_type", "role", "status", "finish_reason",
-		"model", "modelVersion", "provider", "system_fingerprint", "service_tier", "created_at", "obfuscation", "p":
+// isRepeatEvent reports whether an event of OpenAI's Responses repeats what the deltas before it have sent.
+func isRepeatEvent(eventType string) bool {
+	isEnd := strings.HasSuffix(eventType, ".done") || isLastEvent(eventType)
+	return isEnd && strings.HasPrefix(eventType, "response.")
+}
+
+// isLastEvent reports whether an event ends a stream, so that no more usage can follow.
+func isLastEvent(eventType string) bool {
+	switch eventType {
+	case "response.completed", "response.incomplete", "image_generation.completed", "image_edit.completed", // OpenAI
+		"message_stop",              // Anthropic
+		"interaction.completed",     // Gemini
+		"message-end", "stream-end": // Cohere
 		return true
 	}
 	return false
+}
+
+// keyKind says how the strings under a key count in a [Size].
+type keyKind uint8
+
+const (
+	otherKey    keyKind = iota // text, or media if it looks like base64
+	textKey                    // always text, or a client could ask the model to answer in base64
+	envelopeKey                // an identifier, a label or padding in every event of a stream; it does not count
+	metadataKey                // no output of the model; nothing counts, however deeply it is nested
+)
+
+func classifyKey(key []byte) keyKind {
+	switch string(key) {
+	case "text", "content", "arguments":
+		return textKey
+	case "id", "item_id", "event_id", "responseId", "object", "type", "event_type", "role", "status", "finish_reason",
+		"model", "modelVersion", "provider", "system_fingerprint", "service_tier", "created_at", "obfuscation", "p":
+		return envelopeKey
+	case "embedding", "embeddings", "signature", "thoughtSignature", "thought_signature", "encrypted_content",
+		"logprobs", "top_logprobs", "logprobsResult", "content_filter_results", "prompt_filter_results":
+		return metadataKey
+	}
+	return otherKey
 }
 
 // markers are the fields that say what kind of response a provider has sent.
@@ -72,7 +104,8 @@ type markers struct {
 
 	object           *field
 	status           *field
-	eventType        *field // of the current event in a stream of Gemini's Interactions
+	eventType        *field // of the current event, under the key type
+	altEventType     *field // of the current event, under the key event_type, as in Gemini's Interactions
 	interactionInput *field // a count that only Gemini's Interactions have
 }
 
@@ -86,7 +119,8 @@ func newMarkers(m *Meter) markers {
 		},
 		object:           m.field("object"),
 		status:           m.field("status"),
-		eventType:        m.field("event_type"),
+		eventType:        m.field("type"),
+		altEventType:     m.field("event_type"),
 		interactionInput: m.field("usage.total_input_tokens"),
 	}
 }
@@ -111,36 +145,53 @@ func (m *Meter) HasOtherUnits() bool {
 
 // Output describes what a language model has sent.
 type Output struct {
+	Size
+
 	Events     int  // how many documents were JSON
-	TextBytes  int  // the size of the strings that the model may have generated
 	HasError   bool // some event was an error
 	HasContent bool // some event had content
+	HasEnded   bool // the last event of a stream has arrived in full, so the usage is final
 }
 
 // Output describes a response after its last byte was written.
 func (m *Meter) Output() Output {
 	m.endEvent()
-	return m.output
+
+	// A repeat counts if the deltas are missing, as in a resumed stream.
+	output := m.output
+	output.Size = output.atLeast(m.largestRepeat)
+	return output
 }
 
 // endEvent classifies the current event, and prepares for the next one.
 func (m *Meter) endEvent() {
+	m.endBase64()
+
 	// Gemini puts the type at the end of an event, where the patterns may not see it.
-	eventType := m.markers.eventType.text
+	eventType := cmp.Or(m.markers.altEventType.text, m.markers.eventType.text)
 	if strings.HasPrefix(eventType, "interaction.") || strings.HasPrefix(eventType, "step.") {
 		m.hasInteractionEvent = true
+	}
+
+	isComplete := len(m.nesting) == 0
+	if (isComplete && isLastEvent(eventType)) || string(m.head) == "[DONE]" {
+		m.output.HasEnded = true
 	}
 
 	switch {
 	case eventType == "error" || errorEvent.Match(m.head):
 		m.output.HasError = true
 	case eventType == "interaction.created" || eventType == "interaction.status_update" || emptyEvent.Match(m.head):
+	case isRepeatEvent(eventType):
+		m.output.HasContent = true
+		m.largestRepeat = m.largestRepeat.atLeast(m.size)
 	default:
 		m.output.HasContent = true
-		m.output.TextBytes += m.textBytes
+		m.output.Size = m.output.plus(m.size)
 	}
 
 	m.head = m.head[:0]
-	m.textBytes = 0
+	m.size = Size{}
+	m.markers.altEventType.text = ""
 	m.markers.eventType.text = ""
 }

@@ -97,7 +97,7 @@ func (req *request) preview() {
 	exchange := &req.exchange
 	req.fillExchange(exchange, &req.http.Request, req.response.Target())
 	if req.limits.HasCostInBody() {
-		askForPlainBody(exchange)
+		req.askForPlainBody(exchange)
 	}
 	if req.dryRun.auth.IsForAPIKey() && !req.settings.APIKeyAuth.Forward {
 		exchange.Remove = append(exchange.Remove, fasthttp.HeaderAuthorization) // a real API key would be removed too

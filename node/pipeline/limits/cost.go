@@ -6,6 +6,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits/cost"
 )
 
@@ -18,6 +19,11 @@ func (r *Reservations) HasCost() bool {
 // uncompressed.
 func (r *Reservations) HasCostInBody() bool {
 	return slices.ContainsFunc(r.allowances, func(a Allowance) bool { return cost.IsInBody(a.rule.CostFrom) })
+}
+
+// HasLLMTokens reports whether a limit counts the tokens of a language model.
+func (r *Reservations) HasLLMTokens() bool {
+	return slices.ContainsFunc(r.allowances, func(a Allowance) bool { return a.rule.CostFrom == config.LLMTokens })
 }
 
 // ReadCosts sets up a meter for each cost_from of the request's limits, and reads the costs from the response's headers

@@ -183,7 +183,7 @@ routes:
 		// A usage of 0 is not credible.
 		{team: "zeros", requestBytes: 4000, response: `{"usage":{"total_tokens":0}}`, wantCost: 4000 / 4},
 		// A long response costs more, and a compressed request no less.
-		{team: "long", response: `"` + strings.Repeat("a", 8000) + `"`, wantCost: 100 + 8000/4},
+		{team: "long", response: `"` + strings.Repeat("a ", 4000) + `"`, wantCost: 100 + 8000/4},
 		{team: "compressed", requestBytes: 50, headers: gzipped, response: `{}`, wantCost: 100},
 		{team: "compressed", requestBytes: 50, headers: gzipped, response: `{"usage":{"total_tokens":7}}`, wantCost: 7},
 		{

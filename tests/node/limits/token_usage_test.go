@@ -104,9 +104,11 @@ func TestStoredResponseIsNotChargedAgain(t *testing.T) {
 		{name: "read", method: "GET", url: "/a"},
 		{name: "options", method: "GET", url: "/a?api-version=1&stream=true&starting_after=4&include%5B%5D=a"},
 		{name: "options of Gemini", method: "GET", url: "/a?stream=true&last_event_id=4&include_input=true"},
+		{name: "formats with usage", method: "GET", url: "/a?alt=sse&alt=json"},
 		{name: "page of a list", method: "GET", url: "/a?limit=20&after_id=m&pageSize=20&pageToken=a"},
 
 		{name: "POST", method: "POST", url: "/a", wantTokens: usage},
+		{name: "format that hides the usage", method: "GET", url: "/a?alt=json&alt=proto", wantTokens: usage},
 		{name: "prompt in the body", method: "GET", url: "/a", body: "Hi", wantTokens: usage},
 		{name: "prompt in the query", method: "GET", url: "/a?stream=true&prompt=Hi", wantTokens: usage},
 		{name: "prompt after a semicolon", method: "GET", url: "/a?stream=true;prompt=Hi", wantTokens: usage},
@@ -126,6 +128,41 @@ func TestStoredResponseIsNotChargedAgain(t *testing.T) {
 			harness.Request(t, test.method, node.URL(test.url), test.body, test.headers...)
 
 			expectTokens(t, node, tokenCost{tokens: test.wantTokens})
+		})
+	}
+}
+
+// Google's APIs omit the usage if a field mask does not name it.
+func TestFieldMasksAreRemovedOnlyUnderLLMTokens(t *testing.T) {
+	t.Parallel()
+	const query = "fields=candidates&alt=sse&$fields=candidates&%24fields=candidates"
+	tests := []struct {
+		costFrom  string
+		wantQuery string
+		wantMask  string
+	}{
+		{costFrom: "llm_tokens", wantQuery: "alt=sse", wantMask: ""},
+		{costFrom: "json:cost", wantQuery: query, wantMask: "steps"},
+	}
+	for _, test := range tests {
+		t.Run(test.costFrom, func(t *testing.T) {
+			t.Parallel()
+			node, provider := nodetest.Start(t, `routes:
+  - path: /a
+    upstream: "${UPSTREAM}"
+    rate_limit: {name: tokens, key_by: global, quota: 100000, per: month, cost: 100, cost_from: "`+test.costFrom+`"}`)
+			provider.Handle(func(_ http.ResponseWriter, r *http.Request) {
+				if got := r.URL.RawQuery; got != test.wantQuery {
+					t.Errorf("got the query %q, want %q", got, test.wantQuery)
+				}
+				if got := r.Header.Get("X-Goog-FieldMask"); got != test.wantMask {
+					t.Errorf("got the field mask %q, want %q", got, test.wantMask)
+				}
+			})
+
+			resp := node.Get("/a?"+query, "X-Goog-FieldMask", "steps")
+
+			resp.CheckStatus(t, "the request", http.StatusOK)
 		})
 	}
 }

@@ -145,13 +145,13 @@ func TestTokensWithoutUsageAreEstimated(t *testing.T) {
 		{
 			name:     "document",
 			bytes:    2000,
-			provider: respondWith("application/json", `{"answer":"`+strings.Repeat("a", 8000)+`"}`),
+			provider: respondWith("application/json", `{"answer":"`+strings.Repeat("a ", 4000)+`"}`),
 			wantCost: 2000/4 + 8000/4,
 		},
 		{
-			name:     "image in a document",
+			name:     "very long document",
 			bytes:    2000,
-			provider: respondWith("application/json", `{"image":"`+strings.Repeat("a", 1<<20)+`"}`),
+			provider: respondWith("application/json", `{"answer":"`+strings.Repeat("a ", 1<<19)+`"}`),
 			wantCost: 2000/4 + 100*100, // a response counts at most 100 times the configured cost too
 		},
 		{
@@ -172,6 +172,105 @@ func TestTokensWithoutUsageAreEstimated(t *testing.T) {
 			provider: respondWith("audio/mpeg", strings.Repeat("a", 512_000)),
 			wantCost: 2000/4 + 512_000/256,
 		},
+	})
+}
+
+// Base64 has many bytes and few tokens, and what a provider adds to the model's output has none.
+func TestEstimateTellsTextFromMediaAndMetadata(t *testing.T) {
+	t.Parallel()
+	const (
+		cost        = 100                   // of the empty prompt
+		mediaTokens = 102_400 * 3 / 4 / 256 // four characters of base64 are three bytes
+	)
+	base64 := strings.Repeat("Ab+/", 102_400/4)
+	document := func(format string, values ...any) http.HandlerFunc {
+		return respondWith("application/json", fmt.Sprintf(format, values...))
+	}
+
+	expectCosts(t, []prompt{
+		{name: "embedding", provider: document(`{"data":[{"embedding":"%s"}]}`, base64), wantCost: cost},
+		{name: "signature", provider: document(`{"thoughtSignature":"%s"}`, base64), wantCost: cost},
+		{name: "encrypted reasoning", provider: document(`{"encrypted_content":"%s"}`, base64), wantCost: cost},
+		{
+			name:     "content filter of Azure",
+			provider: document(`{"content_filter_results":{"hate":{"severity":"safe"}},"answer":"Good day"}`),
+			wantCost: cost + len("Good day")/4,
+		},
+		{
+			name:     "log probabilities",
+			provider: document(`{"logprobs":{"content":[{"token":"Good"},{"token":" day"}]},"answer":"Good day"}`),
+			wantCost: cost + len("Good day")/4,
+		},
+
+		{name: "image", provider: document(`{"data":[{"b64_json":"%s"}]}`, base64), wantCost: cost + mediaTokens},
+		{
+			name:     "image with escapes",
+			provider: document(`{"result":"%s\u003d"}`, strings.ReplaceAll(base64, "/", `\/`)),
+			wantCost: cost + mediaTokens + 1, // the padding is text
+		},
+		{
+			name:     "data URL",
+			provider: document(`{"url":"data:image/png;base64,%s"}`, base64),
+			wantCost: cost + len("data:image/png;base64,")/4 + mediaTokens,
+		},
+
+		// Text without spaces is still text.
+		{
+			name:     "Chinese",
+			provider: document(`{"answer":"%s"}`, strings.Repeat("好", 1000)),
+			wantCost: cost + 1000*len("好")/4,
+		},
+		{
+			name:     "escaped Chinese",
+			provider: document(`{"answer":"%s"}`, strings.Repeat(`\u597d`, 1000)),
+			wantCost: cost + 1000*len("u597d")/4,
+		},
+		{name: "answer in base64", provider: document(`{"content":"%s"}`, base64[:4000]), wantCost: cost + 4000/4},
+	})
+}
+
+// A stream of Responses repeats its text at the end of each part, of each item, and of the response.
+func TestRepeatedTextIsEstimatedOnce(t *testing.T) {
+	t.Parallel()
+	text := strings.Repeat("Hi, ", 1000)
+	delta := `data: {"type":"response.output_text.delta","delta":"` + text + `"}` + "\n\n"
+	repeats := `data: {"type":"response.output_text.done","text":"` + text + `"}` + "\n\n" +
+		`data: {"type":"response.content_part.done","part":{"text":"` + text + `"}}` + "\n\n" +
+		`data: {"type":"response.completed","response":{"output":[{"text":"` + text + `"}]}}` + "\n\n"
+
+	expectCosts(t, []prompt{
+		{name: "whole stream", provider: streamOf(delta, repeats), wantCost: 100 + len(text)/4},
+		{name: "stream resumed after the deltas", provider: streamOf(repeats), wantCost: 100 + len(text)/4},
+	})
+}
+
+// SDKs disconnect after the last event, which can be before the provider has ended its response.
+func TestFinalUsageIsChargedEvenIfTheStreamIsCutShort(t *testing.T) {
+	t.Parallel()
+	const (
+		usage     = `"usage":{"total_tokens":7}`
+		completed = `data: {"type":"response.completed","response":{` + usage
+	)
+	cutAfter := func(events ...string) http.HandlerFunc { return breakOffAfter(streamOf(events...)) }
+
+	expectCosts(t, []prompt{
+		{name: "Chat Completions", provider: cutAfter("data: {"+usage+"}\n\n", openAIDone), wantCost: 7},
+		{name: "Responses", provider: cutAfter(completed, "}}\n\n"), wantCost: 7},
+		{
+			name:     "Messages",
+			bytes:    4000,
+			provider: cutAfter(messageStart, messageDelta, `data: {"type":"message_stop"}`+"\n\n"),
+			wantCost: 700, // as messageStart reports
+		},
+		{
+			name:     "Interactions",
+			provider: cutAfter(`data: {"interaction":{` + usage + `},"event_type":"interaction.completed"}` + "\n\n"),
+			wantCost: 7,
+		},
+
+		// These streams have no final usage, so they cost the estimate.
+		{name: "half of the last event", provider: cutAfter(completed), wantCost: 100},
+		{name: "no usage", provider: cutAfter(openAIChunk, openAIDone), wantCost: 100 + 1},
 	})
 }
 

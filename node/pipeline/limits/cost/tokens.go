@@ -22,8 +22,8 @@ const (
 	mediaBytesPerToken = 256
 
 	// maxEstimatedCosts caps the estimated tokens of a prompt, and of a response, as a multiple of the limit's
-	// configured cost. An estimate from the size would be far too high for images in JSON, which have many bytes and
-	// few tokens.
+	// configured cost. An estimate from the size would be far too high for images in a prompt, which have many bytes
+	// and few tokens.
 	maxEstimatedCosts = 100
 )
 
@@ -67,6 +67,8 @@ func (c *costMeter) llmCost(baseCost int, ex *Exchange, hasGivenUp bool) Cost {
 	switch {
 	case hasStreamError && !output.HasContent:
 		return Cost{IsKnown: true}
+	case output.HasEnded && !hasStreamError && reported > 0:
+		return Cost{Tokens: reported, IsKnown: true} // SDKs disconnect after the last event, without waiting for EOF
 	case hasGivenUp:
 		estimate.Tokens = max(reported, prompt)
 	case hasStreamError || ex.IsCutShort:
@@ -84,12 +86,12 @@ func (c *costMeter) llmCost(baseCost int, ex *Exchange, hasGivenUp bool) Cost {
 	return estimate
 }
 
-// estimateResponse returns the tokens in a response, judged by its size. In JSON, only text counts, because the numbers
-// of an embedding are no tokens.
+// estimateResponse returns the tokens in a response, judged by its size. In JSON, only text and media count, because
+// the numbers of an embedding are no tokens.
 func (c *costMeter) estimateResponse(output meter.Output, ex *Exchange) int64 {
 	switch {
 	case c.json != nil:
-		return int64(output.TextBytes / bytesPerToken)
+		return int64(output.TextBytes/bytesPerToken + output.MediaBytes/mediaBytesPerToken)
 	case c.isMedia:
 		return ex.BytesSent / mediaBytesPerToken
 	}
@@ -147,6 +149,11 @@ func (m Meters) IsRetrieval(ex *Exchange) bool {
 
 	parameters, err := url.ParseQuery(strings.TrimPrefix(ex.Query, "?"))
 	if err != nil {
+		return false
+	}
+
+	// Another format, such as alt=proto, would hide the usage of a background job.
+	if slices.ContainsFunc(parameters["alt"], func(format string) bool { return format != "json" && format != "sse" }) {
 		return false
 	}
 
