@@ -35,8 +35,14 @@ func TestGuideAdmitsOnlyCallsThatAreMetered(t *testing.T) {
 		refused  []string
 	}{
 		{
-			heading:  "LLM gateway",
-			admitted: []string{"POST /v1/chat/completions", "POST /v1/responses", "POST /v1/embeddings"},
+			heading: "LLM gateway",
+			admitted: []string{
+				"POST /v1/chat/completions",
+				"POST /v1/responses",
+				"GET /v1/responses/resp_1",
+				"POST /v1/responses/resp_1/cancel",
+				"POST /v1/embeddings",
+			},
 			refused: []string{
 				"POST /v1/realtime/client_secrets",
 				"POST /v1/batches",
@@ -49,11 +55,13 @@ func TestGuideAdmitsOnlyCallsThatAreMetered(t *testing.T) {
 			admitted: []string{
 				"POST /openai/v1/responses",
 				"GET /openai/v1/responses/resp_1",
+				"POST /openai/v1/responses/resp_1/cancel",
 				"GET /openai/v1/models",
 				"POST /anthropic/v1/messages?beta=true",
 				"GET /anthropic/v1/models",
 				"POST /gemini/v1/interactions",
 				"GET /gemini/v1beta/interactions/v1_a",
+				"POST /gemini/v1beta/interactions/v1_a/cancel",
 				"POST /gemini/v1/models/gemini-3.5-flash:generateContent",
 				"POST /gemini/v1beta/models/gemini-3.5-flash:streamGenerateContent?alt=sse",
 				"POST /gemini/upload/v1/files",

@@ -199,7 +199,7 @@ func TestAnthropicSDK(t *testing.T) {
 	t.Parallel()
 	// The example is for OpenAI. Anthropic has another path, and another header for the provider's key.
 	node := startGuide(t,
-		"/v1/responses", "/v1/messages",
+		`"/v1/responses"`, `"/v1/messages"`,
 		`Authorization: "Bearer `, `X-Api-Key: "`,
 		"1000000", "100000") // a budget for two messages
 	client := anthropic.NewClient(
@@ -238,7 +238,7 @@ func TestGeminiSDK(t *testing.T) {
 	t.Parallel()
 	// The example is for OpenAI. Gemini has other paths, and another header for the provider's key.
 	node := startGuide(t,
-		"/v1/responses", "/v1/models/*",
+		`"/v1/responses"`, `"/v1/models/*"`,
 		`Authorization: "Bearer `, `X-Goog-Api-Key: "`)
 	client, err := genai.NewClient(t.Context(), &genai.ClientConfig{
 		APIKey:      "key-of-ann",

@@ -140,6 +140,12 @@ func TestOpenAICallsReachOnlyOpenAI(t *testing.T) {
 	_, err = client.Responses.New(ctx, responses.ResponseNewParams{})
 	p.expect(t, err, "OpenAI: POST /v1/responses")
 
+	_, err = client.Responses.Get(ctx, "resp_1", responses.ResponseGetParams{})
+	p.expect(t, err, "OpenAI: GET /v1/responses/resp_1")
+
+	_, err = client.Responses.Cancel(ctx, "resp_1")
+	p.expect(t, err, "OpenAI: POST /v1/responses/resp_1/cancel")
+
 	_, err = client.Embeddings.New(ctx, openai.EmbeddingNewParams{})
 	p.expect(t, err, "OpenAI: POST /v1/embeddings")
 
