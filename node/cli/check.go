@@ -158,7 +158,8 @@ func describeDifference(d config.Difference) (lines []string) {
 		lines = append(lines, "warning: needs a restart: "+key)
 	}
 	for _, key := range d.NotCompared {
-		lines = append(lines, "warning: a placeholder was compared, because a variable is not set: "+printable.Text(key))
+		lines = append(lines,
+			"warning: a placeholder was compared, because a variable is not set: "+printable.Text(key))
 	}
 
 	return append(lines, pluralize(len(d.Changes), "change"))
