@@ -48,7 +48,10 @@ func pick(value any, keys ...string) object {
 
 // decode decodes an untrusted document in JSON or YAML.
 func decode(data []byte) (object, error) {
-	text := textfile.Decode(data)
+	text, err := textfile.Text(data)
+	if err != nil {
+		return nil, fmt.Errorf("the document %w", err)
+	}
 
 	// The parsers have no limit on tokens, and cannot be stopped halfway.
 	if estimateTokens(text) > maxTokens {
@@ -79,11 +82,6 @@ func decodeJSON(text []byte) (object, error) {
 }
 
 func decodeYAML(text []byte) (object, error) {
-	text, err := textfile.Text(text)
-	if err != nil {
-		return nil, fmt.Errorf("the document %w", err)
-	}
-
 	// A %TAG directive defines a prefix that the parser copies into every node that uses it, so a small document could
 	// take a lot of memory.
 	if bytes.Contains(text, []byte("%TAG")) {
