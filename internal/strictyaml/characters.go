@@ -15,11 +15,15 @@ import (
 	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
 const (
 	doubleQuotes = "“”„‟«»＂"
 	singleQuotes = "‘’‚‛‹›"
+
+	adviceForQuotes = `write straight quotes (") instead, or around them if they are a part of the value`
 )
 
 func isTypographicQuote(r rune) bool { return strings.ContainsRune(doubleQuotes+singleQuotes, r) }
@@ -48,6 +52,27 @@ func isInTypographicQuotes(text string) bool {
 
 	_, width = utf8.DecodeRuneInString(rest[at:])
 	return endsInQuote && strings.IndexAny(rest[at+width:], " ,.") != 0
+}
+
+// findOuterQuote returns the typographic quote with which a credential begins or ends, as in Bearer “abc”. A credential
+// is not prose, so one quote is enough, and accents and CJK brackets count too.
+func findOuterQuote(text string) (rune, bool) {
+	first, _ := utf8.DecodeRuneInString(text)
+	last, _ := utf8.DecodeLastRuneInString(text)
+	for _, r := range []rune{first, last} {
+		if isTypographicQuote(r) || strings.ContainsRune("´「」『』", r) {
+			return r, true
+		}
+	}
+	return 0, false
+}
+
+// isCredential reports whether the value that is being decoded is a password, a key or a token. The values of all
+// headers are masked like secrets, but only the name of a header tells whether it has a credential.
+func (d *decoder) isCredential(typ reflect.Type) bool {
+	isMapEntry := d.key.Name != "" && d.key.Name != d.key.Tag.Get("yaml")
+	hasSecretName := secret.IsName(d.key.Name) || strings.HasSuffix(strings.ToLower(d.key.Name), "authorization")
+	return isSecret(typ) && (!isMapEntry || hasSecretName)
 }
 
 // isInvisible reports whether a character looks like an ASCII space, or like nothing.
@@ -110,20 +135,31 @@ func adviceForInvisible(r rune) string {
 	return "delete it"
 }
 
-// findEscaped returns the scalars in double quotes that have an invisible character which their line does not have.
-// Whoever writes "\u00a0" means it.
+// doubleQuoted matches a text in double quotes up to its closing quote, or to the end of the line.
+var doubleQuoted = regexp.MustCompile(`"(?:\\.?|[^"\\])*`)
+
+// findEscaped returns the scalars in double quotes whose invisible characters are all written as escapes. Whoever
+// writes "\u00a0" means it.
 func findEscaped(root *yaml.Node, lines []string) map[*yaml.Node]bool {
 	escaped := map[*yaml.Node]bool{}
-	hasEscapes := map[int]bool{} // by line, so that a long line is searched only once
+
+	// rest is the text from line and column on. It only moves forward, so that a long line is searched only once.
+	var line, column int
+	var rest string
 
 	var visit func(n *yaml.Node)
 	visit = func(n *yaml.Node) {
 		if n.Style&yaml.DoubleQuotedStyle != 0 && strings.ContainsFunc(n.Value, isInvisible) {
-			if _, isKnown := hasEscapes[n.Line]; !isKnown {
-				line := lines[n.Line-1]
-				hasEscapes[n.Line] = strings.Contains(line, `\`) && !strings.ContainsFunc(line, isInvisible)
+			if n.Line != line {
+				line = n.Line
+				column = 1
+				rest = lines[line-1]
 			}
-			escaped[n] = hasEscapes[n.Line]
+			_, rest = cutAtColumn(rest, n.Column-column+1)
+			column = n.Column
+
+			written := doubleQuoted.FindString(rest)
+			escaped[n] = strings.Contains(written, `\`) && !strings.ContainsFunc(written, isInvisible)
 		}
 		for _, child := range n.Content {
 			visit(child)
@@ -150,14 +186,22 @@ func (d *decoder) checkCharacters(n *yaml.Node, isProse bool) error {
 
 	if isPlain && isInTypographicQuotes(n.Value) {
 		quote, _ := utf8.DecodeRuneInString(n.Value)
-		return fmt.Errorf(`must not be in typographic quotes (%c)%s; write straight quotes (") instead, `+
-			`or around them if they are a part of the value`, quote, got())
+		return fmt.Errorf("must not be in typographic quotes (%c)%s; %s", quote, got(), adviceForQuotes)
 	}
 	if r, found := findStray(n.Value, isProse); found {
 		return fmt.Errorf(`must not contain %s%s; %s, or write \u%04x in double quotes if it is meant`,
 			describeInvisible(r), got(), adviceForInvisible(r), r)
 	}
 	return nil
+}
+
+// checkCredential rejects a credential without straight quotes that begins or ends with a typographic quote.
+func (d *decoder) checkCredential(n *yaml.Node, typ reflect.Type) error {
+	quote, found := findOuterQuote(n.Value)
+	if !found || n.Style != 0 || !d.isCredential(typ) {
+		return nil
+	}
+	return fmt.Errorf("must not begin or end with a typographic quote (%c); %s", quote, adviceForQuotes)
 }
 
 // checkKey reports a key that has a typographic quote or an invisible character, or that is joined to its value. It
@@ -209,7 +253,12 @@ func (d *decoder) readerFor(n *yaml.Node, typ reflect.Type) readVariable {
 			return "", false, err
 		}
 
-		// Spaces and quotes are often meant in a part of a longer text.
+		if d.isCredential(typ) {
+			d.warn(credentialWarning(origin, value))
+			return value, isSet, checkCredentialVariable(origin, value)
+		}
+
+		// Spaces are often meant in a part of a longer text.
 		if isSecret(typ) || isVariable(n.Value) || origin != name {
 			d.warn(variableWarning(origin, value))
 		}
@@ -238,12 +287,19 @@ func checkVariable(origin, value string, isProse bool) error {
 	return nil
 }
 
+// checkCredentialVariable is what [checkVariable] lacks for a credential.
+func checkCredentialVariable(origin, value string) error {
+	if quote, found := findOuterQuote(strings.TrimSpace(value)); found && utf8.ValidString(value) {
+		return fmt.Errorf("the value of %s must not begin or end with a typographic quote (%c); delete it",
+			origin, quote)
+	}
+	return nil
+}
+
 // variableWarning describes what is probably a mistake in the value of a variable, but may be meant. It returns "" if
 // there is nothing.
 func variableWarning(origin, value string) string {
-	isInQuotes := func(quote string) bool {
-		return strings.HasPrefix(value, quote) && strings.HasSuffix(value, quote) && strings.Count(value, quote) == 2
-	}
+	isControl := func(r rune) bool { return unicode.IsControl(r) && !unicode.IsSpace(r) }
 
 	switch {
 	case !utf8.ValidString(value) || strings.Contains(value, "\x00"):
@@ -252,17 +308,38 @@ func variableWarning(origin, value string) string {
 	case strings.TrimSpace(value) != value:
 		return "the value of " + origin + " begins or ends with a space, a tab or a line break, which is a part " +
 			"of the value. Delete it unless it is meant."
+	case strings.ContainsFunc(value, isControl):
+		return "the value of " + origin + " has a control character, such as Ctrl-Z, which is a part of the value. " +
+			"Delete it unless it is meant."
+	}
+	return ""
+}
+
+// credentialWarning is [variableWarning] for a credential, in which quotes and further lines are rarely meant.
+func credentialWarning(origin, value string) string {
+	if warning := variableWarning(origin, value); warning != "" {
+		return warning
+	}
+
+	isInQuotes := func(quote string) bool {
+		return strings.HasPrefix(value, quote) && strings.HasSuffix(value, quote) && strings.Count(value, quote) == 2
+	}
+	switch {
 	case isInQuotes(`"`) || isInQuotes("'"):
 		return "the value of " + origin + " is in quotes, which are a part of the value. " +
 			"Delete them unless they are meant."
+	case strings.ContainsAny(value, "\r\n") && !strings.Contains(value, "-----BEGIN "):
+		return "the value of " + origin + " has several lines, which are all a part of the value. " +
+			"Keep only the line with the secret, unless they are meant."
 	}
 	return ""
 }
 
 var (
 	// groupedNumber matches a whole number with thousands separators, also in Swiss, French and Indian notation.
-	groupedNumber = regexp.MustCompile(`^[+-]?[1-9]\d{0,2}([.,'’_ \p{Zs}]\d{2,3})*[.,'’_ \p{Zs}]\d{3}$`)
+	groupedNumber = regexp.MustCompile(`^[+-]?[1-9]\d{0,2}([.,'’ \p{Zs}]\d{2,3})*[.,'’ \p{Zs}]\d{3}$`)
 	decimalComma  = regexp.MustCompile(`^[+-]?\d+,\d+$`)
+	numberList    = regexp.MustCompile(`^\d+( *, *\d+)+$`)
 	nonDigits     = regexp.MustCompile(`[^\d-]`)
 	digits        = regexp.MustCompile(`^\d+$`)
 )

@@ -139,6 +139,12 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 		d.hide(n)
 	}
 
+	if isSecret(dst.Type()) && isOnlyTagOrAnchor(n) {
+		d.fail(n, path,
+			"must have a value, got only a YAML tag or anchor; put a value that begins with ! or & in quotes")
+		return
+	}
+
 	if isNull {
 		if path != "" {
 			d.Nulls = append(d.Nulls, Null{Path: path, Key: d.key})
@@ -162,6 +168,12 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 	default:
 		d.decodeScalar(n, dst, path)
 	}
+}
+
+// isOnlyTagOrAnchor reports whether a node is a word such as !abc or &abc, which YAML reads as an empty value.
+func isOnlyTagOrAnchor(n *yaml.Node) bool {
+	isEmpty := n.Kind == yaml.ScalarNode && n.Value == "" && n.Style&^yaml.TaggedStyle == 0
+	return isEmpty && (n.Anchor != "" || n.Style == yaml.TaggedStyle)
 }
 
 // hasVariable reports whether a scalar, or an element of a list, refers to an environment variable.
@@ -241,7 +253,7 @@ func (d *decoder) decodeStruct(n *yaml.Node, dst reflect.Value, path string) {
 	}
 
 	seen := map[string]bool{}
-	for _, e := range d.entries(n, path, map[*yaml.Node]bool{}) {
+	for _, e := range d.entries(n, dst.Type(), path, map[*yaml.Node]bool{}) {
 		key := e.key
 		val := e.value
 		name := key.Value
@@ -284,6 +296,10 @@ func (d *decoder) failUnknownKey(key *yaml.Node, path string, allowed []string) 
 		d.fail(key, path, "unknown key; %s", advice)
 		return
 	}
+	if cause := pasteCause(key.Value); cause != "" {
+		d.fail(key, path, "unknown key; %s", cause)
+		return
+	}
 	if meant := suggest(key.Value, allowed); meant != "" {
 		d.fail(key, path, "unknown key, did you mean %s?", meant)
 		return
@@ -294,6 +310,12 @@ func (d *decoder) failUnknownKey(key *yaml.Node, path string, allowed []string) 
 // decodeList decodes a list. It also accepts a single value, as a list of one.
 func (d *decoder) decodeList(n *yaml.Node, dst reflect.Value, path string) {
 	typ := dst.Type().Elem()
+	if typ.Kind() == reflect.Int && numberList.MatchString(n.Value) {
+		d.fail(n, path, "must be a list, got %q; write [%s]",
+			n.Value, strings.Join(strings.Fields(strings.ReplaceAll(n.Value, ",", " ")), ", "))
+		return
+	}
+
 	items := n.Content
 	if n.Kind != yaml.SequenceNode {
 		items = []*yaml.Node{n}
@@ -360,7 +382,7 @@ func (d *decoder) decodeMap(n *yaml.Node, dst reflect.Value, path string) {
 	}
 
 	out := reflect.MakeMap(dst.Type())
-	for _, e := range d.entries(n, path, map[*yaml.Node]bool{}) {
+	for _, e := range d.entries(n, dst.Type(), path, map[*yaml.Node]bool{}) {
 		key := e.key.Value
 		elem := newValue(dst.Type().Elem())
 		d.decodeField(e.value, Field{Key: d.key.entry(key), Value: elem.Elem()}, path)
@@ -383,7 +405,7 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		return
 	}
 	isProse := d.key.Is("prose") || (d.isDeferred && !isSecret(dst.Type()))
-	if err := d.checkCharacters(n, isProse); err != nil {
+	if err := cmp.Or(d.checkCharacters(n, isProse), d.checkCredential(n, dst.Type())); err != nil {
 		d.fail(n, path, "%v", err)
 		setPlaceholder(dst, n.Value) // so that later checks do not report the value as missing
 		return
@@ -438,6 +460,7 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 	case !setParsed(dst, text):
 		advice := cmp.Or(suggestNumber(d.key.Name, text), suggestNotation(dst.Kind(), text))
 		d.fail(n, path, "must be %s, got %q%s", want, text, advice)
+		setPlaceholder(dst, text) // so that later checks do not report the number as missing
 	case dst.IsZero() && d.key.forbidsZero():
 		d.fail(n, path, "must be above 0, got 0; %s", d.key.adviceForZero())
 		setParsed(dst, "1") // so that later checks do not report the number as missing

@@ -3,6 +3,7 @@ package strictyaml
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"maps"
 	"reflect"
 	"slices"
@@ -46,6 +47,7 @@ type Document struct {
 	warnings map[string]bool   // see [Document.Warnings]
 	origins  map[string]string // where inherited values came from, by path; see [Document.Inherit]
 
+	included  map[string]string          // the file and line of an element, by path; see [Document.Include]
 	undecoded map[string][]secret.String // by path; see [Document.Undecoded]
 
 	// offKeys has each key name that occurs in the path of a section that is off. [Diff] uses it to find the fields
@@ -67,6 +69,7 @@ func newDocument() *Document {
 		written:   map[string]string{},
 		warnings:  map[string]bool{},
 		origins:   map[string]string{},
+		included:  map[string]string{},
 		undecoded: map[string][]secret.String{},
 		offKeys:   map[string]bool{},
 	}
@@ -147,10 +150,15 @@ func (d *Document) IsOff(path string) bool { return d.Position(path).IsOff }
 func (d *Document) Inherit(path, origin string) { d.origins[path] = origin }
 
 // Include decodes another file into what dst points to, as if it stood at path. origin is the path of the key that
-// names that file. All included values and their problems get the position of that key.
-func (d *Document) Include(file File, dst any, path, origin string, options Options) error {
+// names that file. All included values and their problems get the position of that key. If the file is a list, the
+// problems of an element also name its line in that file, which they call name.
+func (d *Document) Include(file File, name string, dst any, path, origin string, options Options) error {
 	if file.Root == nil {
 		return nil
+	}
+
+	for i, element := range file.Root.Content {
+		d.included[fmt.Sprintf("%s[%d]", path, i)] = fmt.Sprintf("line %d of %s", element.Line, name)
 	}
 
 	moveTo(file.Root, d.Positions[origin])
@@ -240,6 +248,11 @@ func (d *Document) Locate(err error) error {
 			if at.Variable != "" {
 				e.Text += " (from the environment variable " + at.Variable + ")"
 			}
+		}
+
+		element, _, _ := strings.Cut(e.Path, ".")
+		if place := d.included[element]; place != "" {
+			e.Text += "; see the entry at " + place
 		}
 
 		if e.Line > 0 && e.Line <= len(d.lines) {

@@ -1,6 +1,7 @@
 package strictyaml
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"reflect"
@@ -61,7 +62,8 @@ func (lookup Lookup) ReadSecret(name string) (value, warning string, err error) 
 	}
 
 	origin := lookup.origin(name)
-	return value, variableWarning(origin, value), checkVariable(origin, value, false)
+	err = cmp.Or(checkVariable(origin, value, false), checkCredentialVariable(origin, value))
+	return value, credentialWarning(origin, value), err
 }
 
 // origin names the source of a variable's value in messages.

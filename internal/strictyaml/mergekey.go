@@ -13,7 +13,7 @@ type entry struct{ key, value *yaml.Node }
 // entries returns the entries of a section, including what merge keys such as `<<: *defaults` add. The section's own
 // keys take precedence, and earlier merged sections take precedence over later ones. done has the sections that were
 // already visited. They are skipped, because they have nothing more to add.
-func (d *decoder) entries(n *yaml.Node, path string, done map[*yaml.Node]bool) (all []entry) {
+func (d *decoder) entries(n *yaml.Node, typ reflect.Type, path string, done map[*yaml.Node]bool) (all []entry) {
 	for n.Kind == yaml.AliasNode {
 		n = n.Alias
 	}
@@ -31,12 +31,15 @@ func (d *decoder) entries(n *yaml.Node, path string, done map[*yaml.Node]bool) (
 	for pair := range slices.Chunk(n.Content, 2) {
 		key := pair[0]
 		value := pair[1]
+		isNumber := len(all) > 0 && isRestOfNumber(entry{key, value}, all[len(all)-1])
 		switch {
-		case len(all) > 0 && isRestOfNumber(entry{key, value}, all[len(all)-1]):
+		case isNumber && !isSecretKey(typ, all[len(all)-1].key.Value):
 			number := all[len(all)-1]
 			d.fail(number.value, join(path, number.key.Value),
 				"must be a number without a comma, got %q; write no thousands separator, and a point for a fraction",
 				number.value.Value+","+key.Value)
+		case mayBePartOfSecret(entry{key, value}, n, typ):
+			d.failPartOfSecret(key, path)
 		case !d.checkKey(entry{key, value}, path):
 			// It has been reported.
 		case key.Tag != "!!merge" || path == "":
@@ -60,7 +63,7 @@ func (d *decoder) entries(n *yaml.Node, path string, done map[*yaml.Node]bool) (
 	}
 	for _, other := range merged {
 		before := len(all)
-		for _, e := range d.entries(other, path, done) {
+		for _, e := range d.entries(other, typ, path, done) {
 			if known[e.key.Value] {
 				at := join(path, e.key.Value)
 				d.Replaced[at] = append(d.Replaced[at], e.value)

@@ -35,6 +35,14 @@ func Parse(data []byte) (File, error) {
 		return File{}, err
 	}
 
+	if bytes.HasPrefix(text, []byte("ï»¿")) {
+		return File{}, &check.FieldError{
+			Line: 1,
+			Text: "must not begin with ï»¿, a byte order mark that an editor has read as Windows-1252; delete it",
+		}
+	}
+
+	text = translateJSONEscapes(text)
 	lines := splitLines(string(text))
 	documents, err := parseDocuments(text)
 	switch {

@@ -24,7 +24,7 @@ var (
 	// quotedText matches a value whose closing quote is on the same line. In single quotes, two of them are an escape.
 	quotedText = regexp.MustCompile(`^("(?:\\.|[^"\\])*"|'(?:''|[^'])*')(?:[^']|$)`)
 	// joinedPair matches a key and its value that YAML reads as one text, because no ASCII space follows the colon.
-	joinedPair = regexp.MustCompile(`^([^:$/]*[\w"”][\p{Z}\p{Cf}]*)[:=](?:[^/]|/[^/])`)
+	joinedPair = regexp.MustCompile(`^([^:$/]*[\w"”][\p{Z}\p{Cf}]*)[:=：](?:[^/]|/[^/])`)
 )
 
 // hide keeps a value out of the source lines of errors.
@@ -56,10 +56,54 @@ func (d *decoder) failType(n *yaml.Node, path, want string, typ reflect.Type) {
 		d.hide(n)
 	}
 
-	if r, found := findInvisible(n.Value); found {
-		got += "; it has " + describeInvisible(r)
+	d.fail(n, path, "must be %s, got %s%s", want, got, explainText(n.Value))
+}
+
+// explainText names what may have kept YAML from seeing the structure in a text. The result is empty, or begins with a
+// semicolon.
+func explainText(text string) string {
+	if r, found := findInvisible(text); found {
+		return "; it has " + describeInvisible(r)
 	}
-	d.fail(n, path, "must be %s, got %s", want, got)
+	if cause := pasteCause(text); cause != "" {
+		return "; " + cause
+	}
+	return ""
+}
+
+// mayBePartOfSecret reports whether an entry is an unknown key without a colon, in a section that can hold a secret.
+// That is how YAML reads the end of {password: ab,cd}, and all of {password abcd}.
+func mayBePartOfSecret(e entry, section *yaml.Node, typ reflect.Type) bool {
+	if section.Style&yaml.FlowStyle == 0 || e.value.Tag != "!!null" || e.value.Value != "" {
+		return false
+	}
+
+	// The parser drops the colon, but puts an empty value behind it.
+	keyEnd := e.key.Column + utf8.RuneCountInString(e.key.Value)
+	hasColon := e.key.Style == 0 && e.value.Line == e.key.Line && e.value.Column >= keyEnd+len(": ")
+	if typ.Kind() == reflect.Map {
+		return !hasColon && isSecretKey(typ, e.key.Value)
+	}
+
+	isKnown := slices.ContainsFunc(keysOf(typ), func(k *Key) bool { return k.Name == e.key.Value })
+	return !hasColon && !isKnown && hasSecretKey(typ)
+}
+
+// failPartOfSecret reports a key that [mayBePartOfSecret] at its section, because its own path would show it.
+func (d *decoder) failPartOfSecret(key *yaml.Node, section string) {
+	d.hide(key)
+	d.fail(key, section, "must have a colon and a space after each key, got text without them; "+
+		"put a value that has a comma in straight quotes%s", explainText(key.Value))
+}
+
+// isSecretKey reports whether a key of a section or map can have a secret as its value.
+func isSecretKey(section reflect.Type, name string) bool {
+	if section.Kind() == reflect.Map {
+		return isSecret(section.Elem()) || section.Elem() == reflect.TypeFor[Deferred]()
+	}
+	return slices.ContainsFunc(keysOf(section), func(k *Key) bool {
+		return k.Name == name && isSecret(section.FieldByIndex(k.at).Type)
+	})
 }
 
 // hasSecretKey reports whether a section has a key for a secret, which somebody may have written in place of the

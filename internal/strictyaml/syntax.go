@@ -112,7 +112,7 @@ func findControl(lines []string) (cause, bool) {
 
 // findCause looks for a character that only resembles YAML syntax, near the line of a syntax error. Such characters are
 // valid in comments and texts, so it blames one only if the parser gets further without it. It parses the file at most
-// six times.
+// twice for each kind of mistake.
 func findCause(lines []string, errorLine int) (cause, bool) {
 	getsFurther := func(repaired []string) bool {
 		_, err := parseDocuments([]byte(strings.Join(repaired, "\n")))
@@ -123,7 +123,8 @@ func findCause(lines []string, errorLine int) (cause, bool) {
 		return line > errorLine
 	}
 
-	for _, repair := range []func(string) string{replaceInvisible, replaceLeadingTabs, replaceQuotes} {
+	// blame returns the change nearest to the error, if a repair helps.
+	blame := func(repair func(line string) string) (cause, bool) {
 		allRepaired := slices.Clone(lines)
 		nearest := -1
 		distance := func(i int) int { return max(i+1-errorLine, errorLine-i-1) }
@@ -137,13 +138,24 @@ func findCause(lines []string, errorLine int) (cause, bool) {
 			}
 		}
 		if nearest < 0 {
-			continue
+			return cause{}, false
 		}
 
 		oneRepaired := slices.Clone(lines)
 		oneRepaired[nearest] = allRepaired[nearest]
-		if getsFurther(oneRepaired) || getsFurther(allRepaired) {
-			return describeRepair(nearest+1, lines[nearest], allRepaired[nearest]), true
+		found := describeRepair(nearest+1, lines[nearest], allRepaired[nearest])
+		return found, getsFurther(oneRepaired) || getsFurther(allRepaired)
+	}
+
+	for _, repair := range []func(string) string{replaceInvisible, replaceLeadingTabs, replaceQuotes} {
+		if found, ok := blame(repair); ok {
+			return found, true
+		}
+	}
+	for _, mistake := range pasteMistakes() {
+		if found, ok := blame(mistake.repair); ok {
+			found.message = mistake.message
+			return found, true
 		}
 	}
 	return cause{}, false

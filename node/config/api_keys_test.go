@@ -143,8 +143,8 @@ func TestInvalidAPIKeysFile(t *testing.T) {
 	f("api_keys_file: section.yaml\n", "api_keys_file: must contain a list of keys")
 	f("api_keys_file: empty.yaml\napi_keys: []\n", "api_keys_file: must not be used together with api_keys, got both")
 
-	// An error in a key has the line of api_keys_file in the configuration, not its own line.
+	// An error in a key has the line of api_keys_file in the configuration, and names its own line.
 	const inSecondLine = "log: {}\napi_keys_file: invalid.yaml\n"
-	f(inSecondLine, "api_keys[0].hash: must be sha256: and 64 hexadecimal digits (printf %s KEY | sha256sum) (line 2)")
-	f(inSecondLine, "api_keys[1].colour: unknown key, allowed: claims, hash, name, scope (line 2)")
+	f(inSecondLine, "(printf %s KEY | sha256sum); see the entry at line 4 of invalid.yaml (line 2)")
+	f(inSecondLine, "api_keys[1].colour: unknown key, allowed: claims, hash, name, scope; see the entry at line 5")
 }

@@ -94,6 +94,10 @@ func TestAmbiguousTextIsRefusedWithItsCause(t *testing.T) {
 		{"jwt:\n  secret: ‘abc’", "must not be in typographic quotes (‘)"},
 		{"jwt:\n  secret: „abc“", "must not be in typographic quotes („)"},
 		{"jwt:\n  secret: “abc\"", "must not be in typographic quotes (“)"},
+		{"jwt:\n  secret: ${KEY}”", "jwt.secret: must not begin or end with a typographic quote (”)"},
+		{"jwt:\n  secret: ´abc´", "must not begin or end with a typographic quote (´)"},
+		{"jwt:\n  secret: 「abc」", "must not begin or end with a typographic quote (「)"},
+		{routeWith("request_headers: {set: {Authorization: Bearer “abc”}}"), "end with a typographic quote (”)"},
 		{"log: {}\njwt: {secret: “${KEY}”}", `found the typographic quote “; write straight quotes (") (line 2)`},
 		{"jwt:\n  secret: \"abc”\n" + route, `found the typographic quote ”; write straight quotes (") (line 2)`},
 		{routeWith("require: {scope: “read”}"), `must not be in typographic quotes (“), got "“read”"`},
@@ -129,6 +133,10 @@ func TestUnambiguousTextIsAccepted(t *testing.T) {
 	for _, text := range []string{
 		routeWith("rate_limit: {quota: 1e+06, per: day}"),
 		routeWith("rate_limit: {quota: 100.0, per: day}"),
+		routeWith("timeout_ms: 30_000, rate_limit: {quota: 1_000_000, per: day}"),
+		routeWith("request_headers: {set: {X-Title: Say “hello”, Authorization: \"Bearer “abc”\"}}"),
+		"routes: [{path: /a, respond: {body: \"a\u00a0b\"}, response_headers: {set: {X-Name: \"a\\u00a0b\"}}}]",
+		"routes: [{path: /a, respond: {body: \"&quot;a：b&quot;\"}}]",
 		routeWith("retry: {attempts: 2, budget_ratio: 0.125, statuses: [502,503]}"),
 		routeWith("retry: {attempts: 2, budget_ratio: 1.000}"),
 		routeWith(`auth_required: true, require: {claims: {cognito:roles: b, company: "“A”", name: O’Neil}}`),
@@ -152,6 +160,7 @@ func TestAmbiguousVariableIsRefusedWithItsCause(t *testing.T) {
 
 	for _, test := range []struct{ text, value, want string }{
 		{secret, "“" + planted + "”", "the value of VALUE must not be in typographic quotes"},
+		{secret, planted + "”", "the value of VALUE must not begin or end with a typographic quote"},
 		{secret, planted + "\u00a0", "the value of VALUE must not contain a no-break space"},
 		{secret, "\u200b" + planted, "the value of VALUE must not contain a zero-width space"},
 		{secret, planted + "\r", "the value of VALUE must not end in a carriage return"},
@@ -172,6 +181,8 @@ func TestSecretThatMayBeMeantIsKeptWithAWarning(t *testing.T) {
 	for _, test := range []struct{ name, secret, want string }{
 		{"the space that cmd's echo appends", planted + " ", "begins or ends with a space"},
 		{"the quotes that cmd's echo keeps", `"` + planted + `"`, "is in quotes"},
+		{"the Ctrl-Z that cmd's copy appends", planted + "\r\n\x1a", "has a control character"},
+		{"a comment", planted + "\r\n# prod", "has several lines"},
 		{"a binary key", "\x80\x00\r\n" + planted, "is not UTF-8"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -226,6 +237,17 @@ func TestNoErrorShowsASecret(t *testing.T) {
 		"jwt:\n  secret: *" + planted + "\n",
 		"jwt:\n  secret:\n    - @" + planted + "\n",
 		"jwt: " + planted + "\n",
+		"jwt: {secret: ab," + planted + "}\n",
+		"jwt: { secret: ab," + planted + "=a }\n",
+		"jwt: {\n  secret: ab," + planted + "\n}\n",
+		"redis: {addrs: x, password: ab," + planted + "}\n",
+		"jwt: {secret " + planted + "}\n",
+		"jwt: {secret：" + planted + "}\n",
+		"jwt: {secret: “aaa," + planted + "”}\n",
+		"jwt:\n  secret: !" + planted + "\n",
+		"jwt:\n  secret: &" + planted + "\n",
+		routeWith("request_headers: {set: {Authorization Bearer " + planted + "}}"),
+		routeWith("request_headers: {set: {X-Key: ab," + planted + "}}"),
 		"admin: [{token: " + planted + "}]\n",
 		"redis: redis://me:" + planted + "@redis\n",
 		"otel: {headers: Bearer " + planted + "}\n",
@@ -279,5 +301,78 @@ func TestHugeDocumentIsRefused(t *testing.T) {
 
 			checkErrorContains(t, test.name, err, test.want)
 		})
+	}
+}
+
+func TestVariableThatIsRightHasNoWarning(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct{ name, text, value string }{
+		{"an entity tag", routeWith(`response_headers: {set: {ETag: "${VALUE}"}}`), `"x"`},
+		{"PEM", `cluster: {secret_key: "${VALUE}"}`, "-----BEGIN KEY-----\n" + planted + "\n-----END KEY-----"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			checkFirstWarning(t, mustParse(t, test.text, "VALUE", test.value), noWarning)
+		})
+	}
+}
+
+func TestMistakeCausesNoOtherError(t *testing.T) {
+	t.Parallel()
+	protected := "\n" + routeWith("auth_required: true")
+
+	for _, test := range []struct{ text, want string }{
+		{routeWith("rate_limit: {quota: 100.000, per: day}"), "separator, as in 100000"},
+		{"jwt: {secret: ab,cd}" + protected, "jwt: must have a colon and a space after each key"},
+		{"jwt: {secret: 123,456}" + protected, "put a value that has a comma in straight quotes"},
+		{"jwt:\n  secret: !abc" + protected, "put a value that begins with ! or & in quotes"},
+		{"jwt:\n  secret: &abc" + protected, "put a value that begins with ! or & in quotes"},
+		{"api_keys_file: broken.yaml" + protected, "line 2 of broken.yaml: cannot parse YAML"},
+		{"defaults:\n  retry:\n    attempts: 2\n    statuses: 502,503", "write [502, 503]"},
+		{"ï»¿jwt: {secret: a}" + protected, "a byte order mark that an editor has read as Windows-1252"},
+	} {
+		t.Run(testutil.CaseName(test.text), func(t *testing.T) {
+			dir := t.TempDir()
+			writeFile(t, dir, "broken.yaml", "- name: a\n\thash: b\n")
+
+			_, err := Load(writeFile(t, dir, "gateway.yaml", test.text), env())
+
+			checkOnlyError(t, test.text, err, test.want)
+		})
+	}
+}
+
+func TestPasteIsRefusedWithItsCause(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct{ text, want string }{
+		{"routes:\n  – path: /a\n    upstream: http://a", "with a hyphen (-) (line 2)"},
+		{"routes:\n  • path: \"/a\"\n    upstream: http://a", "with a hyphen (-) (line 2)"},
+		{"routes:\n  • path: /a", "with a hyphen (-) (line 2)"},
+		{"```yaml\nroutes: []\n```", "code fence (```); delete that line (line 1)"},
+		{"log:\n  level: &quot;info&quot;", "found an HTML entity"},
+		{"> log:\n>   level: info", "found the > of a quoted message"},
+		{"log:\n  level：info", "found a full-width colon"},
+		{"log:\n  level：info\n  access: all", "found a full-width colon"},
+		{"jwt: {secret：abc}", "found a full-width colon"},
+		{`routes: [{path: "\/a"}]`, `found the escape \/`},
+		{`routes: [{path: "/\ud83d\ude00"}]`, "found a UTF-16 surrogate"},
+		{"error_pages: {html: \"&quot;\"}\nlog: {level: info\nadmin: []", "did not find expected ',' or '}'"},
+	} {
+		t.Run(testutil.CaseName(test.text), func(t *testing.T) {
+			_, err := Parse([]byte(test.text), env())
+
+			checkErrorContains(t, test.text, err, test.want)
+		})
+	}
+}
+
+// Python's json.dump writes surrogate pairs, and PHP's json_encode escapes slashes.
+func TestEscapesOfJSONAreDecoded(t *testing.T) {
+	t.Parallel()
+	const want = `😀 / \/ \ud83d ü`
+
+	cfg := mustParse(t, `{"jwt": {"secret": "\ud83d\ude00 \/ \\/ \\ud83d \u00fc"}}`)
+
+	if got := string(cfg.JWT[0].Secret[0]); got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
