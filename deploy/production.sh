@@ -39,7 +39,13 @@ fail() {
 read_text() (
     export LC_ALL=C
     case $(od -An -tx1 -N2 "$1" | tr -d ' ') in
-    fffe | feff) text=$(iconv -f UTF-16 -t UTF-8 "$1") || fail "$1 cannot be read as UTF-16. Save it as UTF-8" ;;
+    fffe | feff)
+        # A line that was appended in UTF-8 would be decoded as Chinese characters, and its setting would be lost.
+        case $(tail -c 2 "$1" | od -An -tx1 | tr -d ' ') in
+        0[1-9a-f]0a | [1-7]?0a) fail "$1 is in UTF-16, but ends in another encoding. Save it as UTF-8" ;;
+        esac
+        text=$(iconv -f UTF-16 -t UTF-8 "$1") || fail "$1 cannot be read as UTF-16. Save it as UTF-8"
+        ;;
     *)
         line=$(tr '\000\001' '\001 ' <"$1" | grep -an "$(printf '\001')" | head -n 1 | cut -d: -f1)
         [ -z "$line" ] || fail "line $line of $1 has a zero byte, as UTF-16 has. Save the file as UTF-8"
@@ -68,6 +74,7 @@ check_settings() {
     reject_setting '= *(\342\200[\230-\237]|\302[\253\273]|[\204\221-\224])' \
         'typographic quotes. Write straight quotes (")'
     reject_setting '^[^=]*[\200-\377][^=]*=' 'a character outside ASCII in its name. Delete it'
+    reject_setting '^[\200-\377][^=]*$' 'no setting, but text in another encoding. Write it again, and save as UTF-8'
 }
 
 # assignment prints a pattern for what precedes the value of a variable. Compose also accepts NAME: VALUE.
@@ -135,6 +142,12 @@ and without a scheme, port or wildcard, got '$1'"
 
 has_volume() { echo "$volumes" | grep -Fqx -- "${project}_$1"; }
 
+# has_own_cluster_key ignores what editors add to the demo's key: CR, byte order marks and the zero bytes of UTF-16.
+has_own_cluster_key() {
+    [ -e secrets/cluster_key ] && LC_ALL=C tr -d '\000\r\357\273\277\376\377' <secrets/cluster_key |
+        LC_ALL=C grep -aqvx -e development-only-gossip-key -e ''
+}
+
 # stage takes the path and the text of a new file. It stays in $staged, so that a full disk leaves nothing half written.
 stage() { printf '%s\n' "$2" >"$staged/$(basename "$1")" || fail "$1 cannot be written. Is the disk full?"; }
 
@@ -201,7 +214,7 @@ for name in redis-data certificates; do
     if has_volume $name; then data_volumes="$data_volumes ${project}_$name"; fi
 done
 
-if [ -n "$data_volumes" ] && ! grep -qsvx -e development-only-gossip-key -e '' secrets/cluster_key; then
+if [ -n "$data_volumes" ] && ! has_own_cluster_key; then
     if has_volume redis-data; then owner=Redis; else owner='the state directory'; fi
     fail "$owner has data that a new gossip key could not decrypt. Do one of these, and run this again:
 - To drop the data, with all API keys and usage:

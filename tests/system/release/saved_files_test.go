@@ -71,3 +71,43 @@ func TestProductionScriptRefusesAnAmbiguousSetting(t *testing.T) {
 		})
 	}
 }
+
+func TestProductionScriptRefusesUTF16WithAnAppendedLineInUTF8(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct{ name, text, appended string }{
+		{"a line", "MIN_NODES=3\n", "GATEWAY_BIND=10.0.0.5\n"},
+		{"without a line break", "MIN_NODES=3\n", "GATEWAY_BIND=10.0.0.50"},
+		{"an odd length", "MIN_NODES=3\n", "GATEWAY_BIND=10.0.0.50\n"},
+		{"behind a comment", "# ours", "GATEWAY_BIND=10.0.0.5\n"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			repo := newClone(t)
+			repo.write(".env", testutil.SavedForms(test.text)["UTF-16 LE and CRLF"]+test.appended)
+
+			output, err := repo.run("deploy/production.sh --https a.example.com")
+
+			if err == nil || !strings.Contains(output, "as UTF-8") {
+				t.Errorf("got %v and\n%s\nwant a failure that advises UTF-8", err, output)
+			}
+		})
+	}
+}
+
+func TestProductionScriptRefusesTheKeyOfTheDemoInEverySavedForm(t *testing.T) {
+	t.Parallel()
+	for form, saved := range testutil.SavedForms("development-only-gossip-key\n") {
+		t.Run(form, func(t *testing.T) {
+			t.Parallel()
+			repo := newClone(t)
+			repo.mustRun("mkdir secrets")
+			repo.write("secrets/cluster_key", saved)
+
+			output, err := repo.run("VOLUMES=shop_redis-data deploy/production.sh")
+
+			if err == nil || !strings.Contains(output, "public key of the demo") {
+				t.Errorf("got %v and\n%s\nwant a failure that names the key of the demo", err, output)
+			}
+		})
+	}
+}
