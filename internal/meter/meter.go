@@ -67,6 +67,7 @@ type Meter struct {
 	sums    [][]*field // the alternatives
 	markers markers
 	format  Format
+	markLen int // how much of a byte order mark was skipped; all of it, once there can be none
 
 	nesting  []container
 	next     *field // field for the value after the last key; nil if no path leads there
@@ -111,19 +112,24 @@ func IsValid(text string) bool {
 // New returns a meter for an expression.
 func New(expression string, format Format) *Meter {
 	m := &Meter{format: format}
-	for alternative := range strings.SplitSeq(expression, "|") {
-		var sum []*field
-		for path := range strings.SplitSeq(alternative, "+") {
-			sum = append(sum, m.field(path))
-		}
-		m.sums = append(m.sums, sum)
-	}
-
+	m.sums = m.parse(expression)
 	m.markers = newMarkers(m)
 	if format == AmazonEventStream {
 		m.binary = newEventStream(m)
 	}
 	return m
+}
+
+// parse returns the alternatives of an expression, each with the fields that it adds up.
+func (m *Meter) parse(expression string) (sums [][]*field) {
+	for alternative := range strings.SplitSeq(expression, "|") {
+		var sum []*field
+		for path := range strings.SplitSeq(alternative, "+") {
+			sum = append(sum, m.field(path))
+		}
+		sums = append(sums, sum)
+	}
+	return sums
 }
 
 // field returns the field at a path such as usage.total_tokens, and adds it if it is new.
@@ -151,11 +157,13 @@ func (m *Meter) field(path string) *field {
 
 // Value returns the result, rounded up. In a sum, a missing number is 0. ok is false if all numbers are missing.
 // Numbers below zero count as missing.
-func (m *Meter) Value() (n int, ok bool) {
+func (m *Meter) Value() (n int, ok bool) { return m.evaluate(m.sums) }
+
+func (m *Meter) evaluate(sums [][]*field) (n int, ok bool) {
 	m.endNumber()
 
 	largest := 0.0
-	for _, sum := range m.sums {
+	for _, sum := range sums {
 		total := 0.0
 		for _, f := range sum {
 			total += f.value
@@ -170,6 +178,13 @@ func (m *Meter) Value() (n int, ok bool) {
 // Write reads the next part of the response. It never fails.
 func (m *Meter) Write(p []byte) (int, error) {
 	for _, c := range p {
+		// JSON and server-sent events can begin with a byte order mark. A binary stream begins with a zero.
+		if m.markLen < len(byteOrderMark) && c == byteOrderMark[m.markLen] {
+			m.markLen++
+			continue
+		}
+		m.markLen = len(byteOrderMark)
+
 		switch m.format {
 		case JSON:
 			m.read(c)
@@ -182,7 +197,10 @@ func (m *Meter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-const dataField = "data:"
+const (
+	byteOrderMark = "\uFEFF"
+	dataField     = "data:"
+)
 
 // readEvent reads a byte of server-sent events. Each data line is a document.
 func (m *Meter) readEvent(c byte) {

@@ -45,6 +45,11 @@ const (
 		"|response.meta.billed_units.input_tokens+response.meta.billed_units.output_tokens"
 )
 
+// inputTokens is the expression for the part of [LLMTokens] that a provider knows before it generates anything.
+const inputTokens = "usage.prompt_tokens|usageMetadata.promptTokenCount" +
+	"|usage.input_tokens+usage.cache_creation_input_tokens+usage.cache_read_input_tokens" +
+	"|message.usage.input_tokens+message.usage.cache_creation_input_tokens+message.usage.cache_read_input_tokens"
+
 // These patterns recognize the events of a language model that have no generated content: errors, and bookkeeping such
 // as pings. They see the beginning of an event, without white space. All other events count as content, so that a
 // response in an unknown format is never mistaken for an empty one that costs nothing.
@@ -99,8 +104,9 @@ func classifyKey(key []byte) keyKind {
 
 // markers are the fields that say what kind of response a provider has sent.
 type markers struct {
-	background []*field // true in OpenAI's background mode
-	otherUnits []*field // what Cohere bills instead of tokens
+	background []*field   // true in OpenAI's background mode
+	otherUnits []*field   // what Cohere bills instead of tokens
+	input      [][]*field // the alternatives of inputTokens
 
 	object           *field
 	status           *field
@@ -117,6 +123,7 @@ func newMarkers(m *Meter) markers {
 			m.field("meta.billed_units.classifications"),
 			m.field("meta.billed_units.images"),
 		},
+		input:            m.parse(inputTokens),
 		object:           m.field("object"),
 		status:           m.field("status"),
 		eventType:        m.field("type"),
@@ -141,6 +148,12 @@ func (m *Meter) IsUnfinished() bool {
 // HasOtherUnits reports whether the response is billed in another unit than tokens, as Cohere's Rerank is.
 func (m *Meter) HasOtherUnits() bool {
 	return slices.ContainsFunc(m.markers.otherUnits, func(f *field) bool { return f.value > 0 })
+}
+
+// InputTokens returns how many of the reported tokens are known to be input.
+func (m *Meter) InputTokens() int {
+	tokens, _ := m.evaluate(m.markers.input)
+	return tokens
 }
 
 // Output describes what a language model has sent.

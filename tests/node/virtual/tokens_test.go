@@ -244,6 +244,51 @@ func TestRepeatedTextIsEstimatedOnce(t *testing.T) {
 	})
 }
 
+func TestUsageWithoutTheOutputIsNotCheap(t *testing.T) {
+	t.Parallel()
+	answer := strings.Repeat("Good day. ", 400) // 1,000 tokens
+	document := func(usage string) http.HandlerFunc {
+		return respondWith("application/json", `{"text":"`+answer+`",`+usage+`}`)
+	}
+	inputOnly := `data: {"type":"message_start","message":{"usage":{"input_tokens":25,"output_tokens":1}}}` + "\n\n"
+	delta := `data: {"type":"content_block_delta","delta":{"text":"` + answer + `"}}` + "\n\n"
+
+	expectCosts(t, []prompt{
+		{name: "Messages that end early", provider: streamOf(inputOnly, delta), wantCost: 25 + 1000},
+		{
+			name:     "Gemini before its last chunk",
+			provider: document(`"usageMetadata":{"promptTokenCount":8,"totalTokenCount":8}`),
+			wantCost: 8 + 1000,
+		},
+		{name: "unknown name", provider: document(`"usage":{"prompt_tokens":5,"generated":900}`), wantCost: 5 + 1000},
+		{name: "known name", provider: document(`"usage":{"prompt_tokens":5,"completion_tokens":900}`), wantCost: 905},
+	})
+}
+
+// Otherwise, a client could read the result of a background job, and leave before the event that reports its usage.
+func TestResumedStreamThatIsCutShortIsNotFree(t *testing.T) {
+	t.Parallel()
+	delta := `data: {"type":"response.output_text.delta","delta":"Good day"}` + "\n\n"
+
+	inBubble(t, breakOffAfter(streamOf(delta)), func(b *bubble) {
+		node := b.start(tokenBudget)
+
+		node.get("/a?stream=true&starting_after=4")
+
+		node.expectUsed("tokens", everybody, 100+len("Good day")/4)
+	})
+}
+
+func TestUsageIsFoundAfterAByteOrderMark(t *testing.T) {
+	t.Parallel()
+	const usage = `{"usage":{"total_tokens":7}}`
+
+	expectCosts(t, []prompt{
+		{name: "document", provider: respondWith("application/json", "\uFEFF"+usage), wantCost: 7},
+		{name: "stream", provider: streamOf("\uFEFFdata: " + usage + "\n\n"), wantCost: 7},
+	})
+}
+
 // SDKs disconnect after the last event, which can be before the provider has ended its response.
 func TestFinalUsageIsChargedEvenIfTheStreamIsCutShort(t *testing.T) {
 	t.Parallel()

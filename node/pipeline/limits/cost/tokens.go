@@ -63,16 +63,23 @@ func (c *costMeter) llmCost(baseCost int, ex *Exchange, hasGivenUp bool) Cost {
 		response = max(response, output.Events) // an event has at least one token
 	}
 
+	// Some streams end after they have reported only their input, and some servers give the output an unknown name.
+	hasLongText := output.TextBytes/bytesPerToken > baseCost
+	lacksOutput := hasLongText && reported > 0 && reported <= c.json.InputTokens()
+
 	estimate := Cost{IsKnown: true, IsEstimate: true}
 	switch {
 	case hasStreamError && !output.HasContent:
 		return Cost{IsKnown: true}
-	case output.HasEnded && !hasStreamError && reported > 0:
+	case output.HasEnded && !hasStreamError && reported > 0 && !lacksOutput:
 		return Cost{Tokens: reported, IsKnown: true} // SDKs disconnect after the last event, without waiting for EOF
 	case hasGivenUp:
 		estimate.Tokens = max(reported, prompt)
 	case hasStreamError || ex.IsCutShort:
 		estimate.Tokens = max(reported, prompt+response) // a broken stream may have reported only its input
+	case lacksOutput:
+		estimate.Tokens = reported + response
+		estimate.IsUsageMissing = true
 	case reported > 0:
 		return Cost{Tokens: reported, IsKnown: true}
 	case !c.expectsUsage(ex):
@@ -139,7 +146,13 @@ func (m Meters) IsRetrieval(ex *Exchange) bool {
 	// known, so the job would otherwise be free. Every read is charged, because no node knows whether the job has been
 	// paid for already. Polling is free, even if it shows the usage so far.
 	for _, c := range m {
-		if c.from != config.LLMTokens || c.json == nil || !c.json.MayBeBackground() || c.json.IsUnfinished() {
+		if c.from != config.LLMTokens || c.json == nil || c.json.IsUnfinished() {
+			continue
+		}
+		if c.isStream && ex.IsCutShort && c.json.Output().HasContent {
+			return false // a resumed stream says only in its last event that it is from a background job
+		}
+		if !c.json.MayBeBackground() {
 			continue
 		}
 		if tokens, _ := c.json.Value(); tokens > 0 || ex.IsCutShort {
