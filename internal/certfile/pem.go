@@ -26,7 +26,8 @@ var ErrIncomplete = errors.New("is incomplete PEM: the file ends in the middle o
 var (
 	errInvalid = errors.New("is invalid PEM: a part of it is missing or damaged; copy the file again")
 	errDER     = errors.New("is binary DER, not PEM; convert a certificate with `openssl x509 -inform DER -in FILE`, " +
-		"a key with `openssl pkey -inform DER -in FILE`, and a .p7b with `openssl pkcs7 -inform DER -print_certs -in FILE`")
+		"a key with `openssl pkey -inform DER -in FILE`, " +
+		"and a .p7b with `openssl pkcs7 -inform DER -print_certs -in FILE`")
 	errOneLine  = errors.New(`is PEM on a single line; restore its line breaks, which may have become spaces or \n`)
 	errEncoding = errors.New("is in another encoding than the start of the file, or in UTF-16 without a byte order " +
 		"mark; save each part as UTF-8")

@@ -22,7 +22,9 @@ func TestOnlyAHandshakeThatHangsAffectsAllTLSSettings(t *testing.T) {
 		{errors.New("tls: bad certificate"), false},
 	}
 	for _, test := range tests {
-		if got := backend.isUnreachable(&transport.Result{Outcome: transport.DialFailed, Err: test.err}); got != test.want {
+		result := &transport.Result{Outcome: transport.DialFailed, Err: test.err}
+
+		if got := backend.isUnreachable(result); got != test.want {
 			t.Errorf("after %q: the backend is unreachable: %t, want %t", test.err, got, test.want)
 		}
 	}

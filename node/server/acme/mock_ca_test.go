@@ -175,7 +175,8 @@ func (ca *mockCA) serve(w http.ResponseWriter, r *http.Request) {
 		ca.writeDirectory(w)
 	case "account":
 		key := request.JWK
-		thumbprint := sha256.Sum256(fmt.Appendf(nil, `{"crv":%q,"kty":%q,"x":%q,"y":%q}`, key.Crv, key.Kty, key.X, key.Y))
+		canonical := fmt.Appendf(nil, `{"crv":%q,"kty":%q,"x":%q,"y":%q}`, key.Crv, key.Kty, key.X, key.Y)
+		thumbprint := sha256.Sum256(canonical)
 		w.Header().Set("Location", ca.url+"/account/"+base64.RawURLEncoding.EncodeToString(thumbprint[:]))
 		fmt.Fprint(w, `{"status": "valid"}`)
 	case "new-order":
@@ -253,7 +254,8 @@ func (ca *mockCA) writeRenewalInfo(w http.ResponseWriter, id string) {
 
 	start, end := ca.window(ca.issued[new(big.Int).SetBytes(serial).Int64()-1])
 	w.Header().Set("Retry-After", "21600")
-	fmt.Fprintf(w, `{"suggestedWindow": {"start": %q, "end": %q}}`, start.Format(time.RFC3339), end.Format(time.RFC3339))
+	fmt.Fprintf(w, `{"suggestedWindow": {"start": %q, "end": %q}}`,
+		start.Format(time.RFC3339), end.Format(time.RFC3339))
 }
 
 func (ca *mockCA) validate(order *mockOrder, isRight bool) {

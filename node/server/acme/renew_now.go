@@ -12,7 +12,7 @@ const renewTimeout = 10 * time.Second
 // The errors of [Manager.Renew], besides those of the store.
 var (
 	ErrUnknownDomain = errors.New("the domain is not in server.tls.acme.domains")
-	ErrBusy          = errors.New("an order for this domain may be in progress; check gateway certificates list in a minute")
+	ErrBusy          = errors.New("an order may be in progress; check gateway certificates list in a minute")
 )
 
 // renewRequest asks a domain's goroutine to call [Manager.scheduleRenewal].

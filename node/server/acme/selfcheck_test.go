@@ -42,7 +42,7 @@ func TestSelfCheckFollowsOnlyTheRedirectToHTTPS(t *testing.T) {
 		err := probeHTTP(t.Context(), dial, domain, acme.Challenge{Token: "one", KeyAuthorization: "one.thumbprint"})
 
 		if (err == nil) != test.wantPass {
-			t.Errorf("a redirect to %s: got the error %v, want the check to pass: %t", test.location, err, test.wantPass)
+			t.Errorf("a redirect to %s: got the error %v, want a pass: %t", test.location, err, test.wantPass)
 		}
 	}
 }

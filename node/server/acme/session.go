@@ -123,8 +123,8 @@ func describe(err error) string {
 		text = describeProblem(problem)
 	}
 
-	// URLs can contain tokens. But with these two problems, the CA sends the operator a link, such as the one that lifts
-	// the pause of a domain at Let's Encrypt.
+	// URLs can contain tokens. But with these two problems, the CA sends the operator a link, such as the one that
+	// lifts the pause of a domain at Let's Encrypt.
 	if !hasType(err, acme.ProblemTypeRateLimited) && !hasType(err, acme.ProblemTypeUserActionRequired) {
 		text = secret.InError(text)
 	}
