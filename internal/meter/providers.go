@@ -108,6 +108,7 @@ type markers struct {
 	otherUnits []*field   // what Cohere bills instead of tokens
 	input      [][]*field // the alternatives of inputTokens
 
+	total            *field
 	object           *field
 	status           *field
 	eventType        *field // of the current event, under the key type
@@ -124,6 +125,7 @@ func newMarkers(m *Meter) markers {
 			m.field("meta.billed_units.images"),
 		},
 		input:            m.parse(inputTokens),
+		total:            m.field("usage.total_tokens"),
 		object:           m.field("object"),
 		status:           m.field("status"),
 		eventType:        m.field("type"),
@@ -150,10 +152,12 @@ func (m *Meter) HasOtherUnits() bool {
 	return slices.ContainsFunc(m.markers.otherUnits, func(f *field) bool { return f.value > 0 })
 }
 
-// InputTokens returns how many of the reported tokens are known to be input.
-func (m *Meter) InputTokens() int {
-	tokens, _ := m.evaluate(m.markers.input)
-	return tokens
+// HasOnlyInput reports whether the usage may be incomplete, because it has no tokens besides the input. An explicit
+// total is complete: a reranker repeats its documents, and generates nothing.
+func (m *Meter) HasOnlyInput() bool {
+	all, _ := m.Value()
+	input, _ := m.evaluate(m.markers.input)
+	return input > 0 && all <= input && !m.markers.total.found
 }
 
 // Output describes what a language model has sent.

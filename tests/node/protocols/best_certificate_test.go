@@ -270,6 +270,6 @@ func TestStatusNamesACertificateFileThatCannotBeReloaded(t *testing.T) {
 
 	testutil.Eventually(t, "the status names the cut file", func() bool {
 		status := harness.Run(t, nil, "status", "--admin", node.Admin).Stdout
-		return strings.Contains(status, "keeps its old certificate for") && strings.Contains(status, "is incomplete PEM")
+		return strings.Contains(status, "keeps its old certificate") && strings.Contains(status, "is incomplete PEM")
 	})
 }

@@ -261,6 +261,7 @@ func TestUsageWithoutTheOutputIsNotCheap(t *testing.T) {
 			wantCost: 8 + 1000,
 		},
 		{name: "unknown name", provider: document(`"usage":{"prompt_tokens":5,"generated":900}`), wantCost: 5 + 1000},
+		{name: "reranker", provider: document(`"usage":{"prompt_tokens":990,"total_tokens":990}`), wantCost: 990},
 		{name: "known name", provider: document(`"usage":{"prompt_tokens":5,"completion_tokens":900}`), wantCost: 905},
 	})
 }

@@ -65,7 +65,7 @@ func (c *costMeter) llmCost(baseCost int, ex *Exchange, hasGivenUp bool) Cost {
 
 	// Some streams end after they have reported only their input, and some servers give the output an unknown name.
 	hasLongText := output.TextBytes/bytesPerToken > baseCost
-	lacksOutput := hasLongText && reported > 0 && reported <= c.json.InputTokens()
+	lacksOutput := hasLongText && c.headerTokens == 0 && c.json.HasOnlyInput()
 
 	estimate := Cost{IsKnown: true, IsEstimate: true}
 	switch {
