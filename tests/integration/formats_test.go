@@ -248,7 +248,8 @@ func expectChanges(t *testing.T, node *harness.Node, secrets map[string]string) 
 	}
 
 	expectContains(t, "the blocks", node.AdminRequest("GET", "/blocks", "").Body, "203.0.113.0/24")
-	if got := node.Get("/limited").Header.Get("RateLimit-Policy"); got != `"calls";q=500` {
+	const wantPolicy = `"calls";q=500;qu="concurrent-requests"`
+	if got := node.Get("/limited").Header.Get("RateLimit-Policy"); got != wantPolicy {
 		t.Errorf("the limit is %s, want the override of 500", got)
 	}
 
