@@ -151,14 +151,14 @@ func (d *Document) Inherit(path, origin string) { d.origins[path] = origin }
 
 // Include decodes another file into what dst points to, as if it stood at path. origin is the path of the key that
 // names that file. All included values and their problems get the position of that key. If the file is a list, the
-// problems of an element also name its line in that file, which they call name.
-func (d *Document) Include(file File, name string, dst any, path, origin string, options Options) error {
+// problems of an element also name its line in that file.
+func (d *Document) Include(file File, dst any, path, origin string, options Options) error {
 	if file.Root == nil {
 		return nil
 	}
 
 	for i, element := range file.Root.Content {
-		d.included[fmt.Sprintf("%s[%d]", path, i)] = fmt.Sprintf("line %d of %s", element.Line, name)
+		d.included[fmt.Sprintf("%s[%d]", path, i)] = fmt.Sprintf("line %d of %s", element.Line, file.Name)
 	}
 
 	moveTo(file.Root, d.Positions[origin])

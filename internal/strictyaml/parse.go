@@ -22,6 +22,7 @@ const (
 // File is a parsed YAML file.
 type File struct {
 	Root *yaml.Node // nil if the file has only comments and white space
+	Name string     // how [Document.Include] calls the file; the caller sets it
 
 	lines   []string
 	escaped map[*yaml.Node]bool // the scalars whose invisible characters are written as escapes, such as "\u00a0"
