@@ -9,6 +9,7 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -113,9 +114,38 @@ func (a *authority) register(ctx context.Context, s *session) (acme.Account, err
 }
 
 // renewalInfo asks when to renew a certificate. The error is [acme.ErrUnsupported] if the CA has no such information.
+//
+// It does not use [acme.Client.GetRenewalInfo], which refuses a window of one second. That is how Pebble announces a
+// revocation (TestRevokedCertificateIsReplacedWithinHours).
 func (a *authority) renewalInfo(ctx context.Context, c *certificate) (acme.RenewalInfo, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout) // acmez would make up to nine tries
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 
-	return newSession(a.options).GetRenewalInfo(ctx, c.Leaf)
+	var info acme.RenewalInfo
+	s := newSession(a.options)
+	directory, err := s.GetDirectory(ctx)
+	if err != nil {
+		return info, err
+	}
+	if directory.RenewalInfo == "" {
+		return info, acme.ErrUnsupported
+	}
+
+	id, err := acme.ARIUniqueIdentifier(c.Leaf)
+	if err != nil {
+		return info, err
+	}
+	if err := s.getJSON(ctx, strings.TrimSuffix(directory.RenewalInfo, "/")+"/"+id, &info); err != nil {
+		return info, err
+	}
+
+	window := info.SuggestedWindow
+	if !info.HasWindow() || !window.End.After(window.Start) {
+		return info, fmt.Errorf("the suggested window from %v to %v is empty", window.Start, window.End)
+	}
+	info.RetryAfter = nil
+	if next := s.retryAfterTime(); !next.IsZero() {
+		info.RetryAfter = &next
+	}
+	return info, nil
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -73,18 +74,30 @@ func TestRenewalFollowsTheAuthority(t *testing.T) {
 }
 
 func TestRenewalHasTheDefaultTimeWithoutAnAnswer(t *testing.T) {
-	inCluster(t, func(c *cluster) {
-		c.ca.lifetime = 100 * time.Minute
-		c.ca.window = windowAtAge(70 * time.Minute)
-		c.ca.setFault("renewal-info", neverRespond)
-		node, _ := c.start()
+	t.Parallel()
+	faults := map[string]fault{
+		"no response": neverRespond,
+		"an error":    respondWithProblem(404, "malformed", "no such certificate"),
+		"a window that ends before it begins": func(w http.ResponseWriter, _ *http.Request, _ http.HandlerFunc) {
+			fmt.Fprint(w, `{"suggestedWindow": {"start": "1999-12-02T00:00:00Z", "end": "1999-12-01T00:00:00Z"}}`)
+		},
+	}
+	for name, f := range faults {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, func(c *cluster) {
+				c.ca.lifetime = 100 * time.Minute
+				c.ca.window = windowAtAge(70 * time.Minute)
+				c.ca.setFault("renewal-info", f)
+				node, _ := c.start()
 
-		time.Sleep(2 * time.Minute)
-		c.expectIssued(1, node)
+				time.Sleep(2 * time.Minute)
+				c.expectIssued(1, node)
 
-		time.Sleep(51 * time.Minute)
-		c.expectIssued(2, node)
-	})
+				time.Sleep(51 * time.Minute)
+				c.expectIssued(2, node)
+			})
+		})
+	}
 }
 
 // A CA announces a revocation with a window in the past.
@@ -95,7 +108,10 @@ func TestRevokedCertificateIsReplacedWithinHours(t *testing.T) {
 		time.Sleep(time.Hour)
 		asked := c.ca.countCalls("renewal-info")
 
-		c.ca.locked(func() { c.ca.window = windowAtAge(-time.Hour) })
+		revoked := func(*x509.Certificate) (start, end time.Time) { // as Pebble says it
+			return time.Now().Add(-time.Hour), time.Now().Add(-time.Hour + time.Second)
+		}
+		c.ca.locked(func() { c.ca.window = revoked })
 		time.Sleep(5*time.Hour - time.Minute)
 		if got := c.ca.countCalls("renewal-info") - asked; got != 0 {
 			c.Errorf("the node has asked %d times before Retry-After", got)

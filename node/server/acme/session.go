@@ -1,9 +1,12 @@
 package acme
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"strconv"
 	"strings"
@@ -84,11 +87,37 @@ func (s *session) withRetryAfter(err error) error {
 		return err
 	}
 
-	until, _ := http.ParseTime(s.retryAfter) // the zero time is in the past
-	if seconds, parseErr := strconv.ParseInt(s.retryAfter, 10, 32); parseErr == nil {
-		until = time.Now().Add(time.Duration(seconds) * time.Second)
+	return &retryAfterError{error: err, until: s.retryAfterTime()}
+}
+
+// retryAfterTime returns the Retry-After of the last response, or the zero time if it has none.
+func (s *session) retryAfterTime() time.Time {
+	if seconds, err := strconv.ParseInt(s.retryAfter, 10, 32); err == nil {
+		return time.Now().Add(time.Duration(seconds) * time.Second)
 	}
-	return &retryAfterError{error: err, until: until}
+
+	date, _ := http.ParseTime(s.retryAfter)
+	return date
+}
+
+// getJSON reads a resource of the CA that needs no account.
+func (s *session) getJSON(ctx context.Context, url string, result any) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return err
+	}
+	req.Header.Set("User-Agent", s.UserAgent)
+
+	resp, err := s.HTTPClient.Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("the certificate authority responds with the status %d", resp.StatusCode)
+	}
+	return json.NewDecoder(resp.Body).Decode(result)
 }
 
 // retryAfterError is an error of the CA with the time at which it wants the next call.
