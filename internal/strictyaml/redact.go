@@ -89,6 +89,12 @@ func mayBePartOfSecret(e entry, section *yaml.Node, typ reflect.Type) bool {
 	return !hasColon && !isKnown && hasSecretKey(typ)
 }
 
+// isRestOfURL reports whether an entry is the end of a URL whose password has a comma, as in {url: http://u:ab,cd@h}.
+func isRestOfURL(e, previous entry) bool {
+	hasNoValue := e.value.Tag == "!!null" && e.value.Value == ""
+	return hasNoValue && strings.Contains(e.key.Value, "@") && strings.Contains(previous.value.Value, "://")
+}
+
 // failPartOfSecret reports a key that [mayBePartOfSecret] at its section, because its own path would show it.
 func (d *decoder) failPartOfSecret(key *yaml.Node, section string) {
 	d.hide(key)

@@ -238,6 +238,8 @@ func TestNoErrorShowsASecret(t *testing.T) {
 		"jwt:\n  secret:\n    - @" + planted + "\n",
 		"jwt: " + planted + "\n",
 		"jwt: {secret: ab," + planted + "}\n",
+		"routes: [{path: /a, upstream: http://me:ab," + planted + "@app}]\n",
+		"routes: [{path: /a, upstream: http://me:" + planted + ",cd@app}]\n",
 		"jwt: { secret: ab," + planted + "=a }\n",
 		"jwt: {\n  secret: ab," + planted + "\n}\n",
 		"redis: {addrs: x, password: ab," + planted + "}\n",
