@@ -9,7 +9,7 @@ import (
 // renewTimeout is how long [Manager.Renew] waits for the domain's goroutine and its lock.
 const renewTimeout = 10 * time.Second
 
-// The errors of [Manager.Renew], besides those of the store.
+// [Manager.Renew] returns one of these errors, or an error from the store.
 var (
 	ErrUnknownDomain = errors.New("the domain is not in server.tls.acme.domains")
 	ErrBusy          = errors.New("an order may be in progress; check gateway certificates list in a minute")

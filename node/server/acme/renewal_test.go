@@ -271,7 +271,7 @@ func TestRenewNamesARedisThatHangs(t *testing.T) {
 		_, err := node.Renew(c.Context(), c.options.Domains[100])
 
 		if err == nil || !strings.Contains(err.Error(), "certificate store") {
-			c.Errorf("got the error %v, want that of the store", err)
+			c.Errorf("got the error %v, want the store's error", err)
 		}
 	})
 }

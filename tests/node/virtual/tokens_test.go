@@ -421,7 +421,7 @@ func TestStreamWithContentIsBilledDespiteAnError(t *testing.T) {
 			wantCost: 2000/4 + 1, // the text is content, but only the error is a JSON event
 		},
 		{
-			// This event and those of the next cases only look like errors.
+			// The events in this case and the next ones only look like errors.
 			name:     "error that a model has written",
 			bytes:    2000,
 			provider: streamOf(`data: {"text":"{\"error\":{}}"}` + "\n\n"),
