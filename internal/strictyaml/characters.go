@@ -142,23 +142,12 @@ var doubleQuoted = regexp.MustCompile(`"(?:\\.?|[^"\\])*`)
 // writes "\u00a0" means it.
 func findEscaped(root *yaml.Node, lines []string) map[*yaml.Node]bool {
 	escaped := map[*yaml.Node]bool{}
-
-	// rest is the text from line and column on. It only moves forward, so that a long line is searched only once.
-	var line, column int
-	var rest string
+	source := cursor{lines: lines}
 
 	var visit func(n *yaml.Node)
 	visit = func(n *yaml.Node) {
 		if n.Style&yaml.DoubleQuotedStyle != 0 && strings.ContainsFunc(n.Value, isInvisible) {
-			if n.Line != line {
-				line = n.Line
-				column = 1
-				rest = lines[line-1]
-			}
-			_, rest = cutAtColumn(rest, n.Column-column+1)
-			column = n.Column
-
-			written := doubleQuoted.FindString(rest)
+			written := doubleQuoted.FindString(source.advanceTo(n))
 			escaped[n] = strings.Contains(written, `\`) && !strings.ContainsFunc(written, isInvisible)
 		}
 		for _, child := range n.Content {

@@ -59,11 +59,12 @@ type Options struct {
 // decoder decodes a YAML document and collects all problems instead of stopping at the first.
 type decoder struct {
 	*Document
-	options Options
-	secrets map[*yaml.Node]bool // values that must not be quoted in errors
-	escaped map[*yaml.Node]bool // see [File]
-	key     Key                 // key of the value that is being decoded
-	errs    []error
+	options  Options
+	secrets  map[*yaml.Node]bool // values that must not be quoted in errors
+	escaped  map[*yaml.Node]bool // see [File]
+	bareKeys map[*yaml.Node]bool // see [File]
+	key      Key                 // key of the value that is being decoded
+	errs     []error
 
 	// isDeferred is true for a [Deferred] value, in which any text may be prose or a secret.
 	isDeferred bool
@@ -87,6 +88,7 @@ func Decode(text []byte, dst any, options Options) (*Document, error) {
 	d := newDecoder(newDocument(), options)
 	d.Root = file.Root
 	d.escaped = file.escaped
+	d.bareKeys = file.bareKeys
 	if file.Root != nil {
 		d.decodeValue(file.Root, reflect.ValueOf(dst).Elem(), "")
 	}

@@ -15,6 +15,7 @@ import (
 type Deferred struct {
 	node        *yaml.Node
 	escaped     map[*yaml.Node]bool
+	bareKeys    map[*yaml.Node]bool
 	lookup      Lookup
 	allowsUnset bool
 }
@@ -45,6 +46,7 @@ func (v Deferred) Decode(dst any, path string) error {
 
 	d := newDecoder(newDocument(), Options{Lookup: v.lookup, AllowsUnset: v.allowsUnset})
 	d.escaped = v.escaped
+	d.bareKeys = v.bareKeys
 	d.isDeferred = true
 	d.decodeValue(v.node, reflect.ValueOf(dst).Elem(), path)
 	return errors.Join(d.errs...)
@@ -53,7 +55,13 @@ func (v Deferred) Decode(dst any, path string) error {
 // deferValue stores a node in dst without decoding it. It still walks the node's children, to record their positions,
 // to warn of their variables, and to mark their values as secrets.
 func (d *decoder) deferValue(n *yaml.Node, dst *Deferred, path string) {
-	*dst = Deferred{node: n, escaped: d.escaped, lookup: d.options.Lookup, allowsUnset: d.options.AllowsUnset}
+	*dst = Deferred{
+		node:        n,
+		escaped:     d.escaped,
+		bareKeys:    d.bareKeys,
+		lookup:      d.options.Lookup,
+		allowsUnset: d.options.AllowsUnset,
+	}
 
 	switch n.Kind {
 	case yaml.MappingNode:

@@ -164,6 +164,7 @@ func (d *Document) Include(file File, dst any, path, origin string, options Opti
 	moveTo(file.Root, d.Positions[origin])
 	decoder := newDecoder(d, options)
 	decoder.escaped = file.escaped
+	decoder.bareKeys = file.bareKeys
 	decoder.decodeValue(file.Root, reflect.ValueOf(dst).Elem(), path)
 	return errors.Join(decoder.errs...)
 }

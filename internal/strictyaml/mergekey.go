@@ -43,7 +43,7 @@ func (d *decoder) entries(n *yaml.Node, typ reflect.Type, path string, done map[
 			d.hide(all[len(all)-1].value)
 			all = all[:len(all)-1]
 			d.failPartOfSecret(key, path)
-		case mayBePartOfSecret(entry{key, value}, n, typ):
+		case d.mayBePartOfSecret(key, typ):
 			d.failPartOfSecret(key, path)
 		case !d.checkKey(entry{key, value}, path):
 			// It has been reported.

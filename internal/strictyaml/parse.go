@@ -24,8 +24,9 @@ type File struct {
 	Root *yaml.Node // nil if the file has only comments and white space
 	Name string     // how [Document.Include] calls the file; the caller sets it
 
-	lines   []string
-	escaped map[*yaml.Node]bool // the scalars whose invisible characters are written as escapes, such as "\u00a0"
+	lines    []string
+	escaped  map[*yaml.Node]bool // the scalars whose invisible characters are written as escapes, such as "\u00a0"
+	bareKeys map[*yaml.Node]bool // the keys without a colon, such as b in {a: 1, b}
 }
 
 // Parse parses a file with one YAML document, in an encoding that package textfile accepts. The error is a
@@ -59,7 +60,7 @@ func Parse(data []byte) (File, error) {
 	if _, err := measure(root, map[*yaml.Node]size{}); err != nil {
 		return File{}, err
 	}
-	return File{Root: root, lines: lines, escaped: findEscaped(root, lines)}, nil
+	return File{Root: root, lines: lines, escaped: findEscaped(root, lines), bareKeys: findBareKeys(root, lines)}, nil
 }
 
 // FindInvisible returns a [check.FieldError] for the first invisible character in the file, or nil. Such a character
@@ -101,6 +102,26 @@ func splitLines(text string) (lines []string) {
 		}
 	}
 	return append(lines, text[start:])
+}
+
+// cursor finds the source text of nodes. It only moves forward, so that a long line is scanned only once.
+type cursor struct {
+	lines        []string
+	line, column int
+	rest         string // the line from column on
+}
+
+// advanceTo returns the line of a node, from the node on. Call it in document order.
+func (c *cursor) advanceTo(n *yaml.Node) string {
+	if n.Line != c.line {
+		c.line = n.Line
+		c.column = 1
+		c.rest = c.lines[n.Line-1]
+	}
+
+	_, c.rest = cutAtColumn(c.rest, n.Column-c.column+1)
+	c.column = n.Column
+	return c.rest
 }
 
 func errorAt(n *yaml.Node, format string, args ...any) error {

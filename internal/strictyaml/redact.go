@@ -71,22 +71,18 @@ func explainText(text string) string {
 	return ""
 }
 
-// mayBePartOfSecret reports whether an entry is an unknown key without a colon, in a section that can hold a secret.
+// mayBePartOfSecret reports whether a key is unknown and has no colon, in a section that can hold a secret.
 // That is how YAML reads the end of {password: ab,cd}, and all of {password abcd}.
-func mayBePartOfSecret(e entry, section *yaml.Node, typ reflect.Type) bool {
-	if section.Style&yaml.FlowStyle == 0 || e.value.Tag != "!!null" || e.value.Value != "" {
+func (d *decoder) mayBePartOfSecret(key *yaml.Node, section reflect.Type) bool {
+	if !d.bareKeys[key] {
 		return false
 	}
-
-	// The parser drops the colon, but puts an empty value behind it.
-	keyEnd := e.key.Column + utf8.RuneCountInString(e.key.Value)
-	hasColon := e.key.Style == 0 && e.value.Line == e.key.Line && e.value.Column >= keyEnd+len(": ")
-	if typ.Kind() == reflect.Map {
-		return !hasColon && isSecretKey(typ, e.key.Value)
+	if section.Kind() == reflect.Map {
+		return isSecretKey(section, key.Value)
 	}
 
-	isKnown := slices.ContainsFunc(keysOf(typ), func(k *Key) bool { return k.Name == e.key.Value })
-	return !hasColon && !isKnown && hasSecretKey(typ)
+	isKnown := slices.ContainsFunc(keysOf(section), func(k *Key) bool { return k.Name == key.Value })
+	return !isKnown && hasSecretKey(section)
 }
 
 // isRestOfURL reports whether an entry is the end of a URL whose password has a comma, as in {url: http://u:ab,cd@h}.
@@ -95,7 +91,7 @@ func isRestOfURL(e, previous entry) bool {
 	return hasNoValue && strings.Contains(e.key.Value, "@") && strings.Contains(previous.value.Value, "://")
 }
 
-// failPartOfSecret reports a key that [mayBePartOfSecret] at its section, because its own path would show it.
+// failPartOfSecret reports a key that may be part of a secret at its section, because its own path would show it.
 func (d *decoder) failPartOfSecret(key *yaml.Node, section string) {
 	d.hide(key)
 	d.fail(key, section, "must have a colon and a space after each key, got text without them; "+
