@@ -1,10 +1,41 @@
 package strictyaml
 
 import (
+	"regexp"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 )
+
+// commaBeforeAt matches a text whose first word has a comma before an @.
+var commaBeforeAt = regexp.MustCompile(`^\S*,\S*@`)
+
+// findSplitURL returns the first unquoted URL in braces or brackets that YAML has split at a comma before its @, as in
+// {url: redis://user:aa,bb,cc@host}, or nil. A space after the comma ends the URL, unless the @ is in a key without a
+// colon.
+func findSplitURL(n *yaml.Node, source *cursor, bareKeys map[*yaml.Node]bool) *yaml.Node {
+	var url *yaml.Node // the latest unquoted URL in n
+	for _, child := range n.Content {
+		if url != nil && bareKeys[child] && strings.Contains(child.Value, "@") {
+			return url
+		}
+
+		isUnquoted := child.Style&^yaml.TaggedStyle == 0
+		if n.Style&yaml.FlowStyle != 0 && isUnquoted && strings.Contains(child.Value, "://") {
+			url = child
+			_, afterScheme, _ := strings.Cut(source.advanceTo(child), "://")
+			untilNextURL, _, _ := strings.Cut(afterScheme, "://")
+			if commaBeforeAt.MatchString(untilNextURL) {
+				return url
+			}
+		}
+
+		if found := findSplitURL(child, source, bareKeys); found != nil {
+			return found
+		}
+	}
+	return nil
+}
 
 // findBareKeys returns the keys of flow mappings that have neither a colon nor a value. It reads the source, because
 // the parser returns the same nodes for {a} and {a: }.

@@ -38,11 +38,6 @@ func (d *decoder) entries(n *yaml.Node, typ reflect.Type, path string, done map[
 			d.fail(number.value, join(path, number.key.Value),
 				"must be a number without a comma, got %q; write no thousands separator, and a point for a fraction",
 				number.value.Value+","+key.Value)
-		case len(all) > 0 && isRestOfURL(entry{key, value}, all[len(all)-1]):
-			// Leave out the first half too. Its error would quote it, because it does not look like a password.
-			d.hide(all[len(all)-1].value)
-			all = all[:len(all)-1]
-			d.failPartOfSecret(key, path)
 		case d.mayBePartOfSecret(key, typ):
 			d.failPartOfSecret(key, path)
 		case !d.checkKey(entry{key, value}, path):

@@ -60,7 +60,14 @@ func Parse(data []byte) (File, error) {
 	if _, err := measure(root, map[*yaml.Node]size{}); err != nil {
 		return File{}, err
 	}
-	return File{Root: root, lines: lines, escaped: findEscaped(root, lines), bareKeys: findBareKeys(root, lines)}, nil
+
+	bareKeys := findBareKeys(root, lines)
+	if url := findSplitURL(root, &cursor{lines: lines}, bareKeys); url != nil {
+		// The pieces of the password could be any keys and values, so report nothing else, and no path or source line.
+		return File{}, errorAt(url, "must have straight quotes around a URL whose password has a comma; "+
+			"if the comma ends the URL, write a space after it")
+	}
+	return File{Root: root, lines: lines, escaped: findEscaped(root, lines), bareKeys: bareKeys}, nil
 }
 
 // FindInvisible returns a [check.FieldError] for the first invisible character in the file, or nil. Such a character

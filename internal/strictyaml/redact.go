@@ -85,12 +85,6 @@ func (d *decoder) mayBePartOfSecret(key *yaml.Node, section reflect.Type) bool {
 	return !isKnown && hasSecretKey(section)
 }
 
-// isRestOfURL reports whether an entry is the end of a URL whose password has a comma, as in {url: http://u:ab,cd@h}.
-func isRestOfURL(e, previous entry) bool {
-	hasNoValue := e.value.Tag == "!!null" && e.value.Value == ""
-	return hasNoValue && strings.Contains(e.key.Value, "@") && strings.Contains(previous.value.Value, "://")
-}
-
 // failPartOfSecret reports a key that may be part of a secret at its section, because its own path would show it.
 func (d *decoder) failPartOfSecret(key *yaml.Node, section string) {
 	d.hide(key)
