@@ -1,0 +1,148 @@
+package jsonfield
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+)
+
+// Condition maps paths to their accepted values, as it is written in if_json and require.json. A body meets it if each
+// path has one of its values. A * in a value stands for any text. The empty Condition is always met.
+type Condition map[string][]string
+
+// Validate returns all errors of a condition under the given key. Each is a [check.FieldError].
+func (c Condition) Validate(key string) error {
+	if c != nil && len(c) == 0 {
+		return check.Errorf(key, "must name a field and its values, such as {model: [small, large]}, got none")
+	}
+
+	var errs []error
+	for _, path := range c.Paths() {
+		isBlank := func(value string) bool { return Fold(value) == "" }
+		errs = append(errs,
+			check.Section(key+"."+path, CheckPath(path)),
+			check.If(len(c[path]) == 0 || slices.ContainsFunc(c[path], isBlank), key+"."+path,
+				`must have one or more values that are not empty, or "*" for any, got %q`, c[path]),
+		)
+	}
+	return errors.Join(errs...)
+}
+
+// Paths returns the sorted paths of the condition.
+func (c Condition) Paths() []string { return slices.Sorted(maps.Keys(c)) }
+
+// String describes the condition, as in "method is tools/call and params.name is fetch or search". Conditions that
+// differ only in the order of their values have the same text.
+func (c Condition) String() string {
+	var parts []string
+	for _, path := range c.Paths() {
+		values := slices.Compact(slices.Sorted(slices.Values(c[path])))
+		parts = append(parts, path+" is "+strings.Join(values, " or "))
+	}
+	return strings.Join(parts, " and ")
+}
+
+// Covers reports whether every body that meets other also meets c, as [Matcher.Matches] decides it.
+func (c Condition) Covers(other Condition) bool {
+	for _, field := range c.Compile() {
+		// A pattern covers another one if it matches that pattern's text, in which a * is an ordinary character.
+		isUncovered := func(value string) bool { return !matchesAny(field.folded, Fold(value)) }
+		if len(other[field.path]) == 0 || slices.ContainsFunc(other[field.path], isUncovered) {
+			return false
+		}
+	}
+	return true
+}
+
+// Compile returns the Matcher for a valid condition.
+func (c Condition) Compile() (m Matcher) {
+	for _, path := range c.Paths() {
+		field := fieldMatcher{path: path}
+		for _, value := range c[path] {
+			exact := pattern(strings.Split(value, "*"))
+			field.exact = append(field.exact, exact)
+			field.folded = append(field.folded, exact.fold())
+		}
+		m = append(m, field)
+	}
+	return m
+}
+
+// Matcher is a compiled [Condition]. The zero value matches every body.
+type Matcher []fieldMatcher
+
+type fieldMatcher struct {
+	path          string
+	exact, folded []pattern
+}
+
+// Matches reports whether a body meets the condition in some spelling; see [Fold].
+func (m Matcher) Matches(values Values) bool {
+	for _, field := range m {
+		value := values.Get(field.path)
+		if value.Text == "" {
+			return false
+		}
+
+		// Folding can join characters across a *. The exact test ensures that if_json still matches every value that
+		// the same pattern in require.json admits.
+		if !matchesAny(field.folded, value.Folded) && !matchesAny(field.exact, value.Text) {
+			return false
+		}
+	}
+	return true
+}
+
+// FindMismatch returns the first path that lacks one of its values in exactly that spelling, or "" if there is none.
+func (m Matcher) FindMismatch(values Values) (path string) {
+	for _, field := range m {
+		text := values.Get(field.path).Text
+		if text == "" || !matchesAny(field.exact, text) {
+			return field.path
+		}
+	}
+	return ""
+}
+
+// pattern holds the texts before, between and after the wildcards of a value.
+type pattern []string
+
+// fold returns the pattern for values that [Fold] has returned.
+func (p pattern) fold() pattern {
+	folded := make(pattern, len(p))
+	for i, text := range p {
+		folded[i] = foldLetters(text)
+	}
+
+	last := len(p) - 1
+	folded[0] = strings.TrimLeftFunc(folded[0], unicode.IsSpace)
+	folded[last] = strings.TrimRightFunc(folded[last], unicode.IsSpace)
+	return folded
+}
+
+func matchesAny(patterns []pattern, value string) bool {
+	return slices.ContainsFunc(patterns, func(p pattern) bool { return p.matches(value) })
+}
+
+// matches never backtracks: the earliest position of each text leaves the most room for the later ones.
+func (p pattern) matches(value string) bool {
+	if len(p) == 1 {
+		return value == p[0]
+	}
+
+	rest, isFound := strings.CutPrefix(value, p[0])
+	if !isFound {
+		return false
+	}
+	for _, text := range p[1 : len(p)-1] {
+		_, rest, isFound = strings.Cut(rest, text)
+		if !isFound {
+			return false
+		}
+	}
+	return strings.HasSuffix(rest, p[len(p)-1])
+}
