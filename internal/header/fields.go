@@ -214,3 +214,12 @@ func FirstCookie(h *fasthttp.RequestHeader, name string) (first []byte, count in
 	}
 	return first, count
 }
+
+// IsEncoded reports whether the request has a Content-Encoding other than identity, or several.
+func IsEncoded(h *fasthttp.RequestHeader) bool {
+	lines := h.PeekAll(fasthttp.HeaderContentEncoding)
+	if len(lines) != 1 {
+		return len(lines) > 1
+	}
+	return len(lines[0]) > 0 && !bytes.EqualFold(lines[0], []byte("identity"))
+}

@@ -26,6 +26,9 @@ const (
 	Cookie = "cookie"
 )
 
+// JSON is the kind of a field in the body. Only [ParseKey] accepts it, because only limits wait for the body.
+const JSON = "json"
+
 // Allowed lists all names, for error messages.
 const Allowed = "ip, user, scheme, host, uri, header:NAME, claim:NAME, query:NAME, cookie:NAME"
 
@@ -35,7 +38,7 @@ const maxFieldLength = 128
 // Name names a value of a request. The zero Name has no value in any request.
 type Name struct {
 	Kind  string
-	Field string // the name of the header, claim, query parameter or cookie
+	Field string // the name of the header, claim, query parameter or cookie, or the path of a JSON field
 }
 
 // ParseName parses a name such as "user" or "cookie:session".
@@ -54,6 +57,14 @@ func ParseName(text string) (name Name, ok bool) {
 		return Name{}, false
 	}
 	return Name{Kind: kind, Field: field}, true
+}
+
+// ParseKey parses an element of key_by, which is a name or json:PATH. It does not check the path.
+func ParseKey(text string) (name Name, ok bool) {
+	if path, isJSON := strings.CutPrefix(text, JSON+":"); isJSON {
+		return Name{Kind: JSON, Field: path}, true
+	}
+	return ParseName(text)
 }
 
 // String returns the name as it is written in the configuration.

@@ -7,7 +7,6 @@ import (
 	"regexp"
 	"slices"
 
-	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
@@ -19,8 +18,8 @@ type Access struct {
 	AuthRequired bool `yaml:"auth_required" is:"restriction"`
 	// AuthOptional allows missing credentials, but not invalid ones.
 	AuthOptional bool `yaml:"auth_optional" excludes:"auth_required"`
-	// Require lists the scopes and claims that the user must have. It can be nil.
-	Require *auth.Requirement `yaml:"require" is:"off" required:"scope or claims"`
+	// Require lists the scopes and claims that the user must have, and the values that the body must have. It can be nil.
+	Require *Require `yaml:"require" is:"off" required:"scope, claims or json"`
 	// Issuers names the accepted entries of jwt, and can include api_keys. If it is empty, all are accepted.
 	Issuers []string `yaml:"issuers" is:"restriction"`
 	// ForwardAuth is the route's own section or the top-level one. It is nil if there is no authorization service.
@@ -71,7 +70,7 @@ func (a *Access) validateAccess() error {
 		check.If(a.ResourceMetadata != "" && !quotableURL.MatchString(a.ResourceMetadata), "resource_metadata",
 			"must be an http or https URL such as https://example.com/.well-known/oauth-protected-resource, got %q",
 			a.ResourceMetadata),
-		check.If(a.Require != nil && !a.AuthRequired,
+		check.If(a.Require.OfUser() != nil && !a.AuthRequired,
 			"require", "needs auth_required: true, got a route that allows unauthenticated requests"),
 	}
 

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
 
@@ -79,31 +78,12 @@ func intersects(a, b []string) bool {
 	return slices.ContainsFunc(a, func(element string) bool { return slices.Contains(b, element) })
 }
 
-// hasRequirements reports whether r demands the issuers, claims and scopes that another route demands, and maybe more.
+// hasRequirements reports whether r demands all that another route has in issuers and require, and maybe more.
 func (r *Route) hasRequirements(other *Route) bool {
 	if len(other.Issuers) > 0 && !slices.Equal(r.Issuers, other.Issuers) {
 		return false
 	}
-	return demandsAll(r.Require, other.Require)
-}
-
-// demandsAll reports whether own has all the claims and scopes in needed. Both can be nil.
-func demandsAll(own, needed *auth.Requirement) bool {
-	if own == nil || needed == nil {
-		return needed == nil
-	}
-
-	for claim, values := range needed.Claims {
-		if !slices.Equal(own.Claims[claim], values) {
-			return false
-		}
-	}
-	for scope := range strings.FieldsSeq(needed.Scope) {
-		if !slices.Contains(strings.Fields(own.Scope), scope) {
-			return false
-		}
-	}
-	return true
+	return demandsAll(r.Require, other.Require) && demandsAllJSON(r.Require, other.Require)
 }
 
 // rejectsAll reports whether the route responds with 403, as "deny all" does in nginx.
@@ -117,6 +97,8 @@ func (c *Config) accessRules(r *Route) map[string]any {
 	delete(values, "auth_optional")
 	delete(values, "resource_metadata")
 	delete(values, "middleware_settings") // only the middleware knows what they mean
+	values["require"] = reflect.ValueOf(r.Require.OfUser())
+	values[requireJSON] = reflect.ValueOf(r.Require.OfBody())
 	values["forward_auth"] = reflect.ValueOf(r.authService())
 	values["respond"] = reflect.ValueOf(r.rejectsAll())
 
@@ -129,9 +111,17 @@ func (c *Config) accessRules(r *Route) map[string]any {
 	return rules
 }
 
-// hasValue reports whether a setting is neither zero nor an empty list.
+// restrictsCallers reports whether a route has an access rule that depends on who sends the request.
+func (c *Config) restrictsCallers(r *Route) bool {
+	rules := c.accessRules(r)
+	delete(rules, requireJSON)
+	return len(rules) > 0
+}
+
+// hasValue reports whether a setting is neither zero nor an empty list or map.
 func hasValue(setting reflect.Value) bool {
-	return !setting.IsZero() && (setting.Kind() != reflect.Slice || setting.Len() > 0)
+	isCollection := setting.Kind() == reflect.Slice || setting.Kind() == reflect.Map
+	return !setting.IsZero() && (!isCollection || setting.Len() > 0)
 }
 
 // missingKeys compares two results of [Config.accessRules]. It returns the sorted keys in rules for which others has no

@@ -8,7 +8,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
@@ -70,14 +69,14 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 
 	// Required scopes and claims add up.
 	const staffOnly = `auth_required: true, issuers: [staff], require: {scope: a}`
-	scopeA := &auth.Requirement{Scope: "a"}
+	scopeA := &Require{Scope: "a"}
 	staffRules := Access{AuthRequired: true, Require: scopeA, Issuers: []string{"staff"}}
 	f(staffOnly, ``, staffRules)
 	f(staffOnly, staffOnly, staffRules)
 	f(staffOnly, `auth_optional: false`, staffRules) // the base has no auth_optional to switch off
 	f(staffOnly, `upstream: "http://b", require: {scope: b, claims: {c: d}}`, Access{
 		AuthRequired: true,
-		Require:      &auth.Requirement{Scope: "a b", Claims: map[string][]string{"c": {"d"}}},
+		Require:      &Require{Scope: "a b", Claims: map[string][]string{"c": {"d"}}},
 		Issuers:      []string{"staff"},
 	})
 

@@ -288,7 +288,7 @@ func TestInvalidRoute(t *testing.T) {
 	expectErrors(t, routeWith(`rate_limit: {rps: -5}`), "routes[0].rate_limit.rps: must be at least 1, got -5")
 	expectErrors(t, routeWith(`rate_limit: {rps: 5, key_by: team}`),
 		"routes[0].rate_limit.key_by: must be one of global, "+reqvalue.Allowed+
-			`, or a list without global, got "team"`)
+			`, json:PATH, or a list without global, got "team"`)
 	expectErrors(t, routeWith(`rate_limit: {rps: 5, burst: -1}`),
 		"routes[0].rate_limit.burst: must be at least 1, got -1")
 }
@@ -308,12 +308,12 @@ func TestInvalidAuthentication(t *testing.T) {
 	f(`auth_required: true, auth_optional: true`,
 		"routes[0].auth_optional: must be false if auth_required is true, got true")
 	f(`require: {scope: a}`, "routes[0].require: needs auth_required: true")
-	f(`auth_required: true, require: {}`, "routes[0].require.scope: must name a scope unless claims does, got nothing")
+	f(`auth_required: true, require: {}`, "routes[0].require.scope: must name a scope unless claims or json is set, got nothing")
 	f(`auth_required: true, require: {claims: {team: ""}}`, needsValues)
 	f(`auth_required: true, require: {claims: {team: []}}`, needsValues)
 	f(`auth_required: true, require: {claims: {team: }}`, "routes[0].require.claims.team: must ")
 	f(`auth_required: true, require: {scope: b, role: a}`,
-		"routes[0].require.role: unknown key, allowed: claims, scope")
+		"routes[0].require.role: unknown key, allowed: claims, json, scope")
 
 	expectErrors(t, "jwt_cookie: a=b", `jwt_cookie: must be a cookie name, got "a=b"`)
 	expectErrors(t, "jwt_query: a=b", `jwt_query: must be the name of a parameter`)
@@ -490,11 +490,11 @@ func TestInvalidLimits(t *testing.T) {
 
 	// Keys and names.
 	f(`{rps: 5, key_by: [user, global]}`,
-		".key_by: must be one of global, "+reqvalue.Allowed+", or a list without global, got \"user+global\"")
+		".key_by: must be one of global, "+reqvalue.Allowed+", json:PATH, or a list without global, got \"user+global\"")
 	f(`{rps: 5, name: "a b"}`, `.name: must be up to 64 letters, digits, dots, dashes or underscores, got "a b"`)
 	f(`{rps: 5, on_redis_down: panic}`, `.on_redis_down: must be one of share, closed, open, got "panic"`)
 	f(`{rps: 5, key_by: "header:"}`,
-		`.key_by: must be one of global, `+reqvalue.Allowed+`, or a list without global, got "header:"`)
+		`.key_by: must be one of global, `+reqvalue.Allowed+`, json:PATH, or a list without global, got "header:"`)
 	f(`{rps: 5, key_by: "header:X Y"}`, ".key_by: must be one of")
 	f(`{rps: 5, key_by: "ip:x"}`, ".key_by: must be one of")
 	f(`{rps: 5, key_by: claim}`, ".key_by: must be one of")

@@ -72,13 +72,14 @@ func (c *Config) inherit(source *strictyaml.Document) error {
 		c.byScope[r.Scope()] = append(c.byScope[r.Scope()], i)
 	}
 
-	c.inheritDefaultClaims()
+	c.inheritDefaultRequirements()
 	return c.inheritBases()
 }
 
-// inheritDefaultClaims adds the claims of defaults.require to each route that requires claims of its own, so that the
-// route requires both. It skips a variant whose base route has require, because the variant inherits from the base.
-func (c *Config) inheritDefaultClaims() {
+// inheritDefaultRequirements adds the claims and JSON fields of defaults.require to each route that requires some of
+// its own, so that the route requires both. It skips a variant whose base route has require, because the variant
+// inherits from the base.
+func (c *Config) inheritDefaultRequirements() {
 	if c.Defaults == nil || c.Defaults.Require == nil {
 		return
 	}
@@ -90,6 +91,7 @@ func (c *Config) inheritDefaultClaims() {
 		if r.Require != nil && !takesClaimsOfBase {
 			path := fmt.Sprintf("routes[%d]", i)
 			mergeEntries(c.source, r.Require.Claims, c.Defaults.Require.Claims, path, "require.claims")
+			mergeEntries(c.source, r.Require.JSON, c.Defaults.Require.JSON, path, requireJSON)
 		}
 	}
 }
@@ -143,10 +145,12 @@ func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field)
 		exclude("rewrite", "strip_prefix")
 	}
 
-	// A route that allows anonymous requests must not inherit keys that would make it invalid: require needs
+	// A route that allows anonymous requests must not inherit keys that would make it invalid: scopes and claims need
 	// auth_required, and issuers needs auth_required or auth_optional.
 	allowsAnonymous := (isSet("auth_required") && !r.AuthRequired) || r.AuthOptional
-	if allowsAnonymous {
+	if ofBody := c.Defaults.Require.OfBody(); allowsAnonymous && len(ofBody) > 0 {
+		defaults["require"] = reflect.ValueOf(&Require{JSON: ofBody})
+	} else if allowsAnonymous {
 		skipped = append(skipped, "require")
 	}
 	inheritsRequired := c.Defaults.AuthRequired && !isSet("auth_required")

@@ -50,8 +50,9 @@ func (c *Config) Diff(next *Config) Difference {
 			section = change.Key
 		}
 
-		// In a claim, false and off are values like any other.
-		isTurnedOff := (change.New == "false" || change.New == "off") && change.Of.Parent != "claims"
+		// In a claim or a JSON field, false and off are values like any other.
+		isValue := change.Of.Parent == "claims" || change.Of.Parent == "if_json"
+		isTurnedOff := (change.New == "false" || change.New == "off") && !isValue
 
 		switch {
 		case isRemoved && change.Of.Is("limit"):
@@ -143,7 +144,7 @@ func (c *Config) openedRoutes(next *Config) []string {
 		newRoutes := next.variantsOf(j)
 
 		if i < 0 {
-			if len(next.accessRules(newRoutes[""])) == 0 {
+			if !next.restrictsCallers(newRoutes[""]) {
 				warnings = append(warnings, target+" is new and has no access rules")
 			}
 			continue

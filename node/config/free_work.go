@@ -77,7 +77,8 @@ func isMeter(l RateLimit) bool { return l.Quota != 0 && !l.Shadow }
 // isMetered reports whether a quota counts the requests of every plan on route i.
 func (c *Config) isMetered(i int) bool {
 	r := &c.Routes[i]
-	if slices.ContainsFunc(r.RateLimits, isMeter) || slices.ContainsFunc(c.GlobalRateLimit, isMeter) {
+	countsAll := func(l RateLimit) bool { return isMeter(l) && !l.IsConditional() }
+	if slices.ContainsFunc(r.RateLimits, countsAll) || slices.ContainsFunc(c.GlobalRateLimit, isMeter) {
 		return true
 	}
 
@@ -96,5 +97,5 @@ func (c *Config) limitsOfPlans() RateLimits {
 // isAllowance reports whether a limit counts or bounds how much a caller is served, instead of only bounding the load.
 func isAllowance(l RateLimit) bool {
 	isRateOfCaller := l.Concurrency == 0 && l.FailureCodes() == nil && l.KeyBy.Scope() != limiter.ScopeGlobal
-	return !l.Shadow && (l.Quota != 0 || isRateOfCaller)
+	return !l.Shadow && !l.IsConditional() && (l.Quota != 0 || isRateOfCaller)
 }

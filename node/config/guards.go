@@ -36,6 +36,7 @@ func (c *Config) RulesOf(i int, middlewareSettings []any) *RouteRules {
 	delete(access, "respond") // see AvoidsGuard
 	delete(access, "issuers") // see hasRequirements
 	delete(access, "require")
+	delete(access, requireJSON)
 
 	if r.ForwardAuth != nil {
 		access["forward_auth"] = r.ForwardAuth // the whole section instead of its URL
@@ -144,6 +145,9 @@ func (r *RouteRules) charges(quota limitAt) bool {
 
 		atEqualCost := *own.config
 		atEqualCost.Cost = quota.config.Cost
+		if own.config.IfJSON.Covers(quota.config.IfJSON) {
+			atEqualCost.IfJSON = quota.config.IfJSON
+		}
 		return own.config.Tokens() >= quota.config.Tokens() && reflect.DeepEqual(&atEqualCost, quota.config)
 	})
 }

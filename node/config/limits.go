@@ -65,17 +65,20 @@ func (limits RateLimits) validate(path string) error {
 		errs = append(errs, check.Errorf(path, "must have at most %d elements, got %d", MaxLimits, n))
 	}
 
-	seen := map[string]bool{}
+	byID := map[string][]limitAt{}
 	for i := range limits {
 		l := &limits[i]
 		itemPath := check.Element(path, i, len(limits))
 		errs = append(errs, check.Section(itemPath, l.Validate()))
 
-		if seen[l.idSuffix()] {
-			errs = append(errs, check.Errorf(itemPath+".key_by",
-				"must differ from the other limits here, or its per or name must, got %q again", l.KeyBy.String()))
+		id := l.idSuffix()
+		for _, earlier := range byID[id] {
+			if err := l.validateRepeated(earlier); err != nil {
+				errs = append(errs, check.Section(itemPath, err))
+				break
+			}
 		}
-		seen[l.idSuffix()] = true
+		byID[id] = append(byID[id], limitAt{path: itemPath, config: l})
 	}
 	return errors.Join(errs...)
 }
@@ -147,7 +150,9 @@ func (c *Config) limitsByCaller(i int) (lists [][]limitAt) {
 // budgetWarnings warns of limits with cost_from on routes that have no concurrency limit. The real cost of a request is
 // only charged when it finishes, so many parallel requests can be admitted and together spend far more than the limit.
 func (c *Config) budgetWarnings() (warnings []string) {
-	limitsConcurrency := func(l limitAt) bool { return l.config.Concurrency > 0 && !l.config.Shadow }
+	limitsConcurrency := func(l limitAt) bool {
+		return l.config.Concurrency > 0 && !l.config.Shadow && !l.config.IsConditional()
+	}
 	warned := map[string]bool{}
 	for i := range c.Routes {
 		if len(c.Routes[i].upstreamURLs()) == 0 {
@@ -177,7 +182,7 @@ func (c *Config) budgetWarnings() (warnings []string) {
 }
 
 // validateLimitNames rejects limits with the same name and different values. They share their buckets, so only
-// cost and except may differ.
+// cost, except and if_json may differ.
 func (c *Config) validateLimitNames() error {
 	// settings is what must be equal in limits with the same name.
 	type settings struct {
@@ -202,8 +207,8 @@ func (c *Config) validateLimitNames() error {
 
 		if known, ok := first[name]; name != "" && ok && !reflect.DeepEqual(known, limit) {
 			errs = append(errs, check.Errorf(l.path+".name",
-				"must not be shared with a limit that has different settings, got %q; only cost and except may differ",
-				name))
+				"must not be shared with a limit that has different settings, got %q; "+
+					"only cost, except and if_json may differ", name))
 			continue
 		}
 		first[name] = limit

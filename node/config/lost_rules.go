@@ -251,6 +251,7 @@ func (r *Route) lostRulesOf(guard *Route) (lost []string) {
 	lostIf("middleware", len(without(guard.Middleware, r.Middleware)) > 0)
 	lostIf("middleware_settings", slices.ContainsFunc(r.Middleware, hasOtherSettings))
 	lostIf("require", !demandsAll(r.Require, guard.Require))
+	lostIf(requireJSON, !demandsAllJSON(r.Require, guard.Require))
 	lostIf("respond", guard.rejectsAll())
 	return lost
 }
@@ -266,7 +267,7 @@ func (f *lossFinder) undecidedRules(j, i int) []string {
 	guard := &f.Routes[i]
 
 	lost := slices.DeleteFunc(r.lostRulesOf(guard), func(key string) bool {
-		return key != "respond" && f.writes(j, key) // a variant's base route can have another response
+		return f.decides(j, key)
 	})
 	if len(lost) == 0 {
 		return nil
@@ -277,11 +278,27 @@ func (f *lossFinder) undecidedRules(j, i int) []string {
 	isPublic := (f.writes(j, "auth_required") && !r.AuthRequired) || (f.writes(j, "auth_optional") && r.AuthOptional)
 	addsCredentials := f.writes(j, "auth_required") && r.AuthRequired && !guard.AuthRequired
 	addsService := f.writes(j, "forward_auth") && r.ForwardAuth != nil && guard.ForwardAuth == nil
-	replacesBlock := guard.rejectsAll() && len(f.accessRules(r)) > 0
+	replacesBlock := guard.rejectsAll() && f.restrictsCallers(r)
 	if isPublic || addsCredentials || addsService || replacesBlock {
 		return without(lost, authenticationKeys())
 	}
 	return lost
+}
+
+// decides reports whether route j says something about an access rule.
+func (f *lossFinder) decides(j int, key string) bool {
+	r := &f.Routes[j]
+	isRequireOff := f.writes(j, "require") && r.Require == nil
+
+	switch key {
+	case "respond":
+		return false // a variant's base route can have another response
+	case "require":
+		return isRequireOff || f.writes(j, "require.scope") || f.writes(j, "require.claims")
+	case requireJSON:
+		return isRequireOff || f.writes(j, requireJSON)
+	}
+	return f.writes(j, key)
 }
 
 // waiver returns the keys with which route j says that it does without the lost rules. They keep what the route has
@@ -304,6 +321,18 @@ func (f *lossFinder) waiver(j int, lost []string) string {
 		"middleware_settings": "{}",
 		"require":             "off",
 	}
+
+	// The section require has two rules. A route that needs one of them cannot switch it off as a whole.
+	losesUser := slices.Contains(lost, "require")
+	if losesUser && len(r.Require.OfBody()) > 0 {
+		values["require"] = `{scope: "", json: ...}`
+	} else if !losesUser && r.Require.OfUser() != nil {
+		values["require"] = "{json: {}, ...}"
+	}
+	if slices.Contains(lost, requireJSON) {
+		lost = union(without(lost, []string{requireJSON}), []string{"require"})
+	}
+
 	for _, key := range lost {
 		keys = append(keys, key+": "+values[key])
 	}

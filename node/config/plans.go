@@ -284,7 +284,7 @@ func (c *Config) limitThatMissesMiddleware(i int) (path string) {
 	}
 
 	for _, l := range c.commonLimits(i) {
-		if l.config.KeyBy.String() != limiter.ScopeIP || !l.config.canReject() {
+		if l.config.KeyBy.String() != limiter.ScopeIP || !l.config.canReject() || l.config.IsConditional() {
 			continue
 		}
 		if len(l.config.ByPlan) == 0 {

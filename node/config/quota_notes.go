@@ -49,7 +49,7 @@ func (c *Config) quotaNotes() []string {
 // cost_from does not, and that includes the limits for failed logins.
 func boundsRefunds(l limitAt) bool {
 	isRate := l.config.Quota == 0 && l.config.Concurrency == 0
-	return isRate && !l.config.Shadow && l.config.CostFrom == ""
+	return isRate && !l.config.Shadow && l.config.CostFrom == "" && !l.config.IsConditional()
 }
 
 // pathAsWritten returns the path of a limit, or its path under defaults if a route has inherited it.

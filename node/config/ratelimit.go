@@ -2,6 +2,7 @@ package config
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"reflect"
@@ -15,6 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+	"github.com/go-api-gateway-pro/gateway/internal/jsonfield"
 	"github.com/go-api-gateway-pro/gateway/internal/meter"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
@@ -66,6 +68,8 @@ type RateLimit struct {
 	NumberFrom string `yaml:"number_from"`
 	// Except are the networks or addresses of clients to which the limit does not apply.
 	Except []string `yaml:"except" is:"grant"`
+	// IfJSON restricts the limit to the requests whose body has these values.
+	IfJSON jsonfield.Condition `yaml:"if_json" is:"single pattern grant"`
 	// WaitMS is how long a request waits in a queue instead of being rejected.
 	WaitMS int `yaml:"wait_ms" is:"runtime"`
 	// Name identifies the limit. Limits with the same name share their buckets.
@@ -81,16 +85,33 @@ type RateLimit struct {
 // RateLimits are the limits of a route, of a plan, or of all routes together.
 type RateLimits []RateLimit
 
-// KeyBy selects the bucket key. Each element is "global" or a [reqvalue.Name]. With several elements, each combination
-// of their values has a bucket. The default is ip in a route, global in global_rate_limit, and user in a plan.
+// KeyBy selects the bucket key. Each element is "global", json:PATH or a [reqvalue.Name]. With several elements, each
+// combination of their values has a bucket. The default is ip in a route, global in global_rate_limit, and user in a
+// plan.
 type KeyBy []string
 
 // String returns the keys as in "user+header:X-Tool".
 func (k KeyBy) String() string { return strings.Join(k, "+") }
 
+func (k KeyBy) validate() error {
+	for _, path := range k.JSONPaths() {
+		if err := jsonfield.CheckPath(path); err != nil {
+			return err
+		}
+	}
+
+	for _, key := range k {
+		if _, ok := reqvalue.ParseKey(key); !ok && k.String() != limiter.ScopeGlobal {
+			return fmt.Errorf("must be one of global, %s, json:PATH, or a list without global, got %q",
+				reqvalue.Allowed, k.String())
+		}
+	}
+	return nil
+}
+
 // Scope returns user or claim if such a key is anywhere in the list, so that the order does not decide whether a bucket
 // belongs to a customer. Otherwise it returns the kind of the first key: global, ip or header. All other request
-// values, such as cookies and query parameters, count as header, because clients choose them freely too.
+// values, such as cookies and JSON fields, count as header, because clients choose them freely too.
 func (k KeyBy) Scope() string {
 	isClaim := func(key string) bool { return strings.HasPrefix(key, limiter.ScopeClaim+":") }
 
@@ -207,6 +228,9 @@ func (l *RateLimit) String() string {
 	if limit.Scope == limiter.ScopeGlobal {
 		forEach = ""
 	}
+	if l.IsConditional() {
+		forEach += " if " + l.IfJSON.String()
+	}
 
 	switch {
 	case l.AllowsNothing:
@@ -240,6 +264,9 @@ func (l *RateLimit) Settings() string {
 			fmt.Fprintf(&text, ", %s: %v", key, values[key])
 		}
 	}
+	if l.IsConditional() {
+		return text.String() + "} if " + l.IfJSON.String()
+	}
 	return text.String() + "}"
 }
 
@@ -249,7 +276,15 @@ func (l *RateLimit) idSuffix() string {
 	if l.Name != "" {
 		return "name:" + l.Name
 	}
-	return strings.TrimSuffix(l.KeyBy.String()+"/"+l.kindSuffix(), "/")
+	suffix := strings.TrimSuffix(l.KeyBy.String()+"/"+l.kindSuffix(), "/")
+
+	// The condition tells apart limits that are otherwise alike. Quotas need names for that, because their counts must
+	// survive an edit of the condition.
+	if l.IsConditional() && l.Quota == 0 {
+		sum := sha256.Sum256([]byte(l.IfJSON.String()))
+		suffix += fmt.Sprintf("/if-%x", sum[:4])
+	}
+	return suffix
 }
 
 // defaultName returns the name that response headers use for an unnamed limit, such as user, user-minute or
@@ -299,18 +334,15 @@ func (l *RateLimit) Validate() error {
 		check.If(l.NumberFrom != "" && numberFrom.Kind != reqvalue.Claim,
 			"number_from", "must be claim:NAME, got %q", l.NumberFrom),
 		exceptErr,
+		l.IfJSON.Validate("if_json"),
 		check.If(l.WaitMS < 0 || l.WaitMS > maxWaitMS, "wait_ms", "must be from 0 to %d, got %d", maxWaitMS, l.WaitMS),
 		check.If(l.WaitMS != 0 && l.Quota != 0, "wait_ms", "must not be used with a quota, got %d", l.WaitMS),
 		check.If(l.Name != "" && !limitName.MatchString(l.Name),
 			"name", "must be up to 64 letters, digits, dots, dashes or underscores, got %q", l.Name),
 	}
 
-	for _, key := range l.KeyBy {
-		if _, ok := reqvalue.ParseName(key); !ok && l.KeyBy.String() != limiter.ScopeGlobal {
-			errs = append(errs, check.Errorf("key_by",
-				"must be one of global, %s, or a list without global, got %q", reqvalue.Allowed, l.KeyBy.String()))
-			return errors.Join(errs...)
-		}
+	if err := l.KeyBy.validate(); err != nil {
+		return errors.Join(append(errs, check.Section("key_by", err))...)
 	}
 
 	if len(l.ByPlan) > 0 && cmp.Or(l.RPS, l.Rate, l.Quota, l.Concurrency) == 0 {

@@ -38,11 +38,11 @@ func (c *Config) rejectStrayCredentials() error {
 		switch {
 		case !r.AuthRequired || len(r.Issuers) > 0:
 			return "", "" // auth_optional admits the owner of a key even without it
-		case r.Require != nil && len(keyRoutes) > 0:
-			return auth.APIKeyIssuer, holders.find(r.Require)
+		case r.Require.OfUser() != nil && len(keyRoutes) > 0:
+			return auth.APIKeyIssuer, holders.find(r.Require.OfUser())
 		case len(keyRoutes) > 0:
 			return auth.APIKeyIssuer, fmt.Sprintf("the API keys for routes[%d]", keyRoutes[0])
-		case len(certificateRoutes) > 0 && r.Require == nil:
+		case len(certificateRoutes) > 0 && r.Require.OfUser() == nil:
 			return certificateIssuer, fmt.Sprintf("the client certificates for routes[%d]", certificateRoutes[0])
 		}
 		return "", ""
@@ -78,7 +78,7 @@ func (c *Config) apiKeyNotes() []string {
 
 	isOpened := func(i int) bool {
 		r := &c.Routes[i]
-		return r.AuthRequired && r.Require == nil && !c.writes(i, "issuers")
+		return r.AuthRequired && r.Require.OfUser() == nil && !c.writes(i, "issuers")
 	}
 
 	var routes []int
@@ -156,7 +156,7 @@ func (c *Config) keyHolders(keyRoutes []int) *keyHolders {
 	}
 
 	for _, i := range keyRoutes {
-		if required := c.Routes[i].Require; required != nil {
+		if required := c.Routes[i].Require.OfUser(); required != nil {
 			add(fmt.Sprintf("the API keys for routes[%d]", i), required)
 		}
 	}

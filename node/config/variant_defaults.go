@@ -51,6 +51,7 @@ func (c *Config) checkLostDefaults(i, b int, defaults Access) error {
 	if r.AuthRequired {
 		lostIf("require", "defaults.require", !demandsAll(r.Require, defaults.Require))
 	}
+	lostIf("require", "defaults."+requireJSON, !demandsAllJSON(r.Require, defaults.Require))
 
 	// A variant gets these keys only through its base.
 	hasDefaultPlans := !c.source.IsSet("defaults.plans") || c.Defaults.Plans
@@ -79,8 +80,8 @@ func (r *Route) leadsElsewhereThan(base *Route) bool {
 // canStandIn reports whether a route's own limits do the job of the default ones, with whatever numbers: they reject
 // requests if the defaults do, and count usage for a bill if the defaults do.
 func canStandIn(own, defaults RateLimits) bool {
-	rejects := func(l RateLimit) bool { return l.canReject() }
-	isQuota := func(l RateLimit) bool { return l.Quota != 0 }
+	rejects := func(l RateLimit) bool { return l.canReject() && !l.IsConditional() }
+	isQuota := func(l RateLimit) bool { return l.Quota != 0 && !l.IsConditional() }
 
 	keeps := func(job func(RateLimit) bool) bool {
 		return slices.ContainsFunc(own, job) || !slices.ContainsFunc(defaults, job)

@@ -290,7 +290,7 @@ func (c *Config) inheritBase(i, b int) (contradictions []string, err error) {
 	}
 	contradictsIf("plans", base.Plans && !r.Plans)
 
-	// The variant's deny list, middleware, scopes and claims are added to the base's lists, instead of replacing them.
+	// The variant's deny list, middleware and requirements are added to the base's lists, instead of replacing them.
 	r.Deny = union(base.Deny, r.Deny)
 	r.Middleware = union(base.Middleware, r.Middleware)
 	if isSet("middleware_settings") {
@@ -305,7 +305,10 @@ func (c *Config) inheritBase(i, b int) (contradictions []string, err error) {
 		r.Require = new(*cmp.Or(r.Require, base.Require)) // a copy, because other routes may share the original
 		scopes := union(strings.Fields(base.Require.Scope), strings.Fields(r.Require.Scope))
 		r.Require.Scope = c.source.Derive(strings.Join(scopes, " "), base.Require.Scope, r.Require.Scope)
-		contradictsIf("require", c.source.IsOff(path+"require") || !addEntries(&r.Require.Claims, base.Require.Claims))
+
+		hasClaims := addEntries(&r.Require.Claims, base.Require.Claims)
+		hasFields := addEntries(&r.Require.JSON, base.Require.JSON)
+		contradictsIf("require", c.source.IsOff(path+"require") || !hasClaims || !hasFields)
 	}
 
 	// The remaining rules change what the upstream receives.
@@ -372,7 +375,7 @@ func union(first, second []string) []string { return slices.Concat(first, withou
 
 // addEntries replaces *own with a copy that also has the entries of more. It returns false if *own has a different
 // value for one of their keys.
-func addEntries[V any](own *map[string]V, more map[string]V) bool {
+func addEntries[M ~map[string]V, V any](own *M, more M) bool {
 	all := maps.Collect(maps.All(*own))
 	for key, value := range more {
 		if old, exists := all[key]; exists && !reflect.DeepEqual(old, value) {

@@ -23,12 +23,12 @@ func (req *request) bulkheadAtAdmission() string {
 	if mayNeverWait {
 		return budget.NoUpstream
 	}
-	return req.route.Bulkhead
+	return req.group.Bulkhead
 }
 
 // enterBulkhead counts the request for the upstream of its route, unless it is counted already.
 func (req *request) enterBulkhead() error {
-	return req.admission.CountFor(budget.Requests.For(req.route.Bulkhead))
+	return req.admission.CountFor(budget.Requests.For(req.group.Bulkhead))
 }
 
 // countAsStream moves a WebSocket or an event stream to the share for the streams of its upstream, or replaces it with
@@ -65,5 +65,5 @@ func culpritOf(err error) budget.Share {
 
 // AdmitBackground implements [cache.Admitter].
 func (req *request) AdmitBackground() (release func(), ok bool) {
-	return req.pipeline.budgets.AdmitBackground(req.route)
+	return req.pipeline.budgets.AdmitBackground(req.route, req.group)
 }

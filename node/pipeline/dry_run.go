@@ -103,5 +103,5 @@ func (req *request) preview() {
 		exchange.Remove = append(exchange.Remove, fasthttp.HeaderAuthorization) // a real API key would be removed too
 	}
 
-	req.dryRun.Upstreams = req.route.Upstream.Preview(exchange)
+	req.dryRun.Upstreams = req.group.Upstream.Preview(exchange)
 }

@@ -93,6 +93,10 @@ func (req *request) readValue(name reqvalue.Name) string {
 
 // LimitKey implements [limits.Values].
 func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
+	if name.Kind == reqvalue.JSON {
+		return req.json.Get(name.Field).Folded, false
+	}
+
 	value = req.readValue(name)
 	if name.Kind == reqvalue.Host {
 		// Like the router, ignore the port and a trailing dot.

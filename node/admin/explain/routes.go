@@ -130,6 +130,9 @@ func (e *Explainer) accessRules(route *routes.Route) (rules []string) {
 		for _, name := range slices.Sorted(maps.Keys(cfg.Require.Claims)) {
 			add(true, "require.claims."+name, strings.Join(cfg.Require.Claims[name], " or "))
 		}
+		for _, path := range cfg.Require.JSON.Paths() {
+			add(true, "require.json."+path, strings.Join(cfg.Require.JSON[path], " or "))
+		}
 	}
 	if route.Access.AuthService != nil {
 		// The URL is valid, because the route has compiled. Only show its host; the rest can be secret.

@@ -27,11 +27,11 @@ type backgroundFetches struct {
 // While an upstream hangs, each stale response leaves a fetch behind. So that its clients are still served then, these
 // fetches get only a quarter of the node's capacity. Each route has a bulkhead in that quarter, so that the others are
 // still revalidated, even if they have the same upstream.
-func (b *Budgets) AdmitBackground(r *routes.Route) (release func(), ok bool) {
+func (b *Budgets) AdmitBackground(r *routes.Route, group *routes.Group) (release func(), ok bool) {
 	inflight := b.inflight
 	fetches := &b.background
 	route := budget.Requests.For(r.Label)
-	upstream := budget.Requests.For(r.Bulkhead)
+	upstream := budget.Requests.For(group.Bulkhead)
 
 	// The client does not wait for the fetch, so the fetch must not count toward its max_in_flight_per_client.
 	var noClient netip.Addr

@@ -115,6 +115,9 @@ func (r *Reservations) ChargeFailedAuth(cause error, status int) error {
 	// begun none for the limits that need the user, so begin these now.
 	isCounted := false
 	for i, l := range r.route.All {
+		if l.readsJSON {
+			continue // the body has not been read, so no password in it has been tried
+		}
 		if !slices.Contains(l.failureStatuses, status) || !r.mayHaveFailed(cause) || r.caller.isExemptFrom(l) {
 			continue
 		}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/jsonfield"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
@@ -38,6 +39,8 @@ type Limit struct {
 	cost            int               // of one request, in tokens
 	numberClaim     int               // the index in [Set.Claims] of the claim in number_from, or -1
 	except          clientip.Networks // the clients that are exempt
+	condition       jsonfield.Matcher // if_json
+	readsJSON       bool              // the key or the condition needs the body
 	failureStatuses []int             // the statuses of failed logins, or nil if the limit counts all requests
 
 	variesByCaller bool         // the number depends on the caller's plan or claims
@@ -69,6 +72,9 @@ type Values interface {
 	// APIKeys encodes all values of the headers and the query parameter for API keys, each with the place where it was
 	// found. The result is used to fingerprint the request's credentials. It is empty if there are no such values.
 	APIKeys() []byte
+
+	// JSONFields returns the fields of the body that the route uses. It is empty until the body has been read.
+	JSONFields() jsonfield.Values
 }
 
 // newLimit compiles a limit. path is where it is in the configuration, and claims is [Set.Claims].
@@ -78,6 +84,8 @@ func newLimit(id, path string, c *config.RateLimit, claims []string) *Limit {
 		Config:          c,
 		cost:            c.Tokens(),
 		numberClaim:     -1,
+		condition:       c.IfJSON.Compile(),
+		readsJSON:       c.ReadsJSON(),
 		failureStatuses: c.FailureCodes(),
 		setting:         setting.Path(path),
 	}
@@ -89,7 +97,7 @@ func newLimit(id, path string, c *config.RateLimit, claims []string) *Limit {
 	l.except, _ = clientip.ParseNetworks("except", c.Except) // package config has checked it
 
 	for _, text := range c.KeyBy {
-		name, _ := reqvalue.ParseName(text) // "global" gives the zero Name
+		name, _ := reqvalue.ParseKey(text) // "global" gives the zero Name
 		l.keys = append(l.keys, key{Name: name, scope: config.KeyBy{text}.Scope(), isSecret: isSecret(name)})
 	}
 	l.CustomerParts = customerParts(l.keys)
@@ -181,17 +189,17 @@ func (l *Limit) hasNumberFromClaim() bool { return l.numberClaim >= 0 }
 // dependsOnPlan reports whether the limit has by_plan.
 func (l *Limit) dependsOnPlan() bool { return len(l.byPlan) > 0 }
 
-// isByAddress reports whether the limit's bucket key needs nothing but the client address: the limit is global, or ip
-// is its only key.
+// isByAddress reports whether the limit needs nothing but the client address: it is global or ip is its only key, and
+// it has no condition.
 func (l *Limit) isByAddress() bool {
 	isOtherKey := func(k key) bool { return k.scope != limiter.ScopeIP }
-	return l.Scope == limiter.ScopeGlobal || !slices.ContainsFunc(l.keys, isOtherKey)
+	return !l.readsJSON && (l.Scope == limiter.ScopeGlobal || !slices.ContainsFunc(l.keys, isOtherKey))
 }
 
-// isPlainRatePerAddress reports whether the limit is a rate whose only key is the address, without cost_from, shadow or
-// by_plan.
+// isPlainRatePerAddress reports whether the limit is a rate whose only key is the address, without cost_from, shadow,
+// by_plan or if_json.
 func (l *Limit) isPlainRatePerAddress() bool {
-	isPerAddress := l.Scope == limiter.ScopeIP && len(l.keys) == 1
+	isPerAddress := l.Scope == limiter.ScopeIP && len(l.keys) == 1 && !l.readsJSON
 	return isPerAddress && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow && !l.dependsOnPlan()
 }
 
@@ -227,11 +235,7 @@ func (r *Reservations) bucketKey(l *Limit) (joined string, isAnonymous bool) {
 			isAnonymous = isAnonymous || l.isAnonymousWithout(&l.keys[i])
 		}
 
-		// Escape the separator, so that different values never give the same key.
-		if len(l.keys) > 1 && strings.ContainsAny(part, ",%") {
-			part = strings.NewReplacer(",", "%2C", "%", "%25").Replace(part)
-		}
-
+		part = l.escapePart(part)
 		if i == 0 {
 			joined = part
 		} else {
@@ -241,13 +245,24 @@ func (r *Reservations) bucketKey(l *Limit) (joined string, isAnonymous bool) {
 	return joined, isAnonymous
 }
 
+// escapePart escapes the separator in a key that has several parts, so that different values never give the same key.
+func (l *Limit) escapePart(part string) string {
+	if len(l.keys) == 1 || !strings.ContainsAny(part, ",%") {
+		return part
+	}
+	return strings.NewReplacer(",", "%2C", "%", "%25").Replace(part)
+}
+
 // shortenPart hashes a long header value in a key that has several parts. The limiter would otherwise hash the whole
 // key, so a user could hide on a bill behind a long header.
 func (l *Limit) shortenPart(k *key, part string) string {
-	const maxPartBytes = 40 // enough for a UUID, and for a hash
-
 	if len(l.keys) == 1 || k.scope != limiter.ScopeHeader {
 		return part
+	}
+
+	maxPartBytes := 40 // enough for a UUID, and for a hash
+	if k.Kind == reqvalue.JSON {
+		maxPartBytes = 64 // enough for a model such as us.anthropic.claude-3-7-sonnet-20250219-v1:0
 	}
 
 	// A comma or a percent sign takes three bytes once it is escaped.
@@ -296,6 +311,9 @@ func (r *Reservations) removeRepeatedKeysOf(l *Limit) {
 // isSecret reports whether a request value can contain credentials. It does not know which headers and parameters
 // are configured for API keys.
 func isSecret(name reqvalue.Name) bool {
+	if name.Kind == reqvalue.JSON {
+		return secret.IsName(name.Field) // the rule for headers would also hide author and user_id
+	}
 	return name.Kind == reqvalue.Cookie || name.Kind == reqvalue.URI ||
 		(name.Kind != reqvalue.Claim && header.IsCredential(name.Field))
 }

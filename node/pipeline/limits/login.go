@@ -86,8 +86,8 @@ func appendWithLength(to, part []byte) []byte {
 }
 
 // ReserveLogin rejects a caller who is locked out, before anybody checks the credentials. Otherwise, the caller could
-// keep trying, and learn from the cookies of a login service that a password was right. Limits that need the user are
-// checked later, in [Reservations.Reserve].
+// keep trying, and learn from the cookies of a login service that a password was right. Limits that need the user or
+// the body are checked later, in [Reservations.Reserve].
 func (r *Reservations) ReserveLogin() error {
 	return r.beginAttempts(r.route.login)
 }

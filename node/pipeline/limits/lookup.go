@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/jsonfield"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/limiter"
@@ -97,6 +98,8 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 				secret.HashPrefix, l.Config.KeyBy[i])
 		case k.scope == limiter.ScopeUser:
 			found.User = parts[i]
+		case k.Kind == reqvalue.JSON:
+			parts[i] = l.foldPart(&k, parts[i])
 		default:
 			parts[i] = l.shortenPart(&k, parts[i])
 		}
@@ -108,6 +111,14 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 		found.Claim = l.keys[0].Field
 	}
 	return found.in(l), nil
+}
+
+// foldPart returns the part of a bucket key for a JSON value that an operator has written in any spelling.
+func (l *Limit) foldPart(k *key, part string) string {
+	if len(l.keys) > 1 {
+		part = strings.NewReplacer("%2C", ",", "%25", "%").Replace(part) // undoes escapePart
+	}
+	return l.escapePart(l.shortenPart(k, jsonfield.Fold(part)))
 }
 
 // in returns the lookup of the same caller in a limit.

@@ -9,8 +9,12 @@ import (
 // The addresses in [Caller.RelayedFor] can be forged, so they only ever add limits. They choose no key, and they do not
 // replace the caller's plan: a client with a small plan could otherwise leave it by sending a header.
 
-// isExemptFrom reports whether the except list of a limit has all addresses of the caller.
+// isExemptFrom reports whether a limit does not apply: the body does not meet its if_json, or its except list has all
+// addresses of the caller.
 func (c *Caller) isExemptFrom(l *Limit) bool {
+	if l.readsJSON && !l.condition.Matches(c.Values.JSONFields()) {
+		return true
+	}
 	return l.except.Contains(c.IP) && l.except.ContainsAll(c.RelayedFor)
 }
 

@@ -140,7 +140,7 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 		s.llmRoutes = append(s.llmRoutes, r.label)
 	}
 
-	// Find the limits that can be checked before the user is known.
+	// Find the limits that can be checked before the user and the body are known.
 	for _, l := range r.All {
 		s.add(l)
 
@@ -149,7 +149,7 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 		// middleware can set the user, and with it the plan.
 		hasPermitQueue := l.Kind == limiter.Concurrency && l.Wait > 0
 		switch {
-		case l.countsFailures() && !l.needsUser():
+		case l.countsFailures() && !l.needsUser() && !l.readsJSON:
 			r.login = append(r.login, l)
 		case l.isByAddress() && !hasPermitQueue && !l.dependsOnPlan():
 			r.byAddress = append(r.byAddress, l)

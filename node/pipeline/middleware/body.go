@@ -1,7 +1,6 @@
 package middleware
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
@@ -69,7 +69,7 @@ func (b *clientBody) readOnce() error {
 // a small compressed body can expand until it fills the memory.
 func (b *clientBody) readAll() (err error) {
 	h := &b.call.view.Request.Header
-	if isEncoded(h) {
+	if header.IsEncoded(h) {
 		return errEncodedBody
 	}
 	if !b.call.req.HTTP.Request.IsBodyStream() {
@@ -95,19 +95,10 @@ func (b *clientBody) readError() error {
 	// status 415 or 501 instead, and gives the middleware an error message in place of the body.
 	status := b.call.view.Response.StatusCode()
 	hasFiberFailed := status == fasthttp.StatusUnsupportedMediaType || status == fasthttp.StatusNotImplemented
-	if hasFiberFailed && isEncoded(&b.call.view.Request.Header) {
+	if hasFiberFailed && header.IsEncoded(&b.call.view.Request.Header) {
 		return errEncodedBody
 	}
 	return b.err
-}
-
-// isEncoded reports whether the request has a Content-Encoding other than identity, or several.
-func isEncoded(h *fasthttp.RequestHeader) bool {
-	lines := h.PeekAll(fasthttp.HeaderContentEncoding)
-	if len(lines) != 1 {
-		return len(lines) > 1
-	}
-	return len(lines[0]) > 0 && !bytes.EqualFold(lines[0], []byte("identity"))
 }
 
 // errIncompleteResponse is the error that a middleware gets if reading the upstream's body fails. It omits the cause,

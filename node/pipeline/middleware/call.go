@@ -143,7 +143,7 @@ func (chain *Chain) Run(req Request) (*Call, error) {
 	}
 
 	handler := chain.handler
-	if isEncoded(&call.view.Request.Header) {
+	if header.IsEncoded(&call.view.Request.Header) {
 		handler = chain.encodedHandler
 	}
 	err := call.catchPanic(func() error {
@@ -206,7 +206,7 @@ func (call *Call) copyRequest() {
 	// A body with a Content-Encoding is presented as a stream even if it is small. Reads then go through clientBody,
 	// which rejects them, so Fiber never decompresses the body.
 	size := len(call.requestBody.data)
-	if from.IsBodyStream() || (size > 0 && isEncoded(&to.Header)) {
+	if from.IsBodyStream() || (size > 0 && header.IsEncoded(&to.Header)) {
 		to.SetBodyStream(&call.requestBody, from.Header.ContentLength())
 	} else if size > 0 {
 		to.SetBodyRaw(call.requestBody.data)

@@ -186,7 +186,7 @@ func mayReturn(route *config.Route, status int) bool {
 		return route.Authenticates()
 	case 403:
 		checksAddress := len(route.Allow) > 0 || len(route.Deny) > 0
-		checksIdentity := route.Require != nil || len(route.Issuers) > 0 || len(route.IdentityInRewrite()) > 0
+		checksIdentity := route.Require.OfUser() != nil || len(route.Issuers) > 0 || len(route.IdentityInRewrite()) > 0
 		return checksAddress || checksIdentity
 	case 505: // for unknown HTTP versions, which the document cannot describe
 		return false

@@ -1,8 +1,8 @@
 // Package requestbody reads the body of a request, and bounds its size and the time that the client may take.
 //
 // A small body is always read completely, so that the request can be retried. A larger one is streamed, unless a retry,
-// an unknown length, buffer_requests or a middleware needs all of it. Its buffer then grows as data arrives, and counts
-// towards server.max_buffered_bytes through an [admission.Ticket].
+// an unknown length, buffer_requests, a JSON field or a middleware needs all of it. Its buffer then grows as data
+// arrives, and counts towards server.max_buffered_bytes through an [admission.Ticket].
 //
 // The package knows nothing about the steps of a request. Most of its tests are in tests/node/protocols and
 // tests/node/virtual.
@@ -96,7 +96,7 @@ type Body struct {
 	noMinRate   bool          // minBodyRate does not apply: the request is gRPC or the route has stream_requests
 
 	cappedLead  time.Duration // how far the client is ahead of minBodyRate, if it can never save more than maxLead
-	isMeasuring bool          // a body of unknown length is being buffered, so cappedLead applies
+	isMeasuring bool          // a body is being buffered for its length or its fields, so cappedLead applies
 
 	buffered  []byte // the prefix that was read ahead
 	bufferPos int    // how much of buffered Read has returned

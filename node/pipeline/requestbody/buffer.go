@@ -135,11 +135,22 @@ func (b *Body) Start() []byte {
 // whole share of server.max_buffered_bytes, the error is a 413. If the memory is only in use at the moment, it is a
 // 503. waited is the time spent waiting for the client. Prepare must have been called.
 func (b *Body) BufferWhole(a *admission.Ticket) (waited time.Duration, err error) {
+	return b.bufferWhole(a, b.size < 0)
+}
+
+// BufferForJSON is like BufferWhole, for a route that reads fields of the body. The limits by user have not admitted
+// the request yet, so maxLead applies to every body.
+func (b *Body) BufferForJSON(a *admission.Ticket) (waited time.Duration, err error) {
+	const isLeadCapped = true
+	return b.bufferWhole(a, isLeadCapped)
+}
+
+func (b *Body) bufferWhole(a *admission.Ticket, isLeadCapped bool) (waited time.Duration, err error) {
 	if !b.request.IsBodyStream() {
 		return 0, nil
 	}
 
-	b.isMeasuring = b.size < 0
+	b.isMeasuring = isLeadCapped
 	defer func() { b.isMeasuring = false }()
 
 	before := b.waited

@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/jsonfield"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
@@ -20,9 +21,10 @@ import (
 
 // Access decides who may use a route. The zero value admits everybody.
 type Access struct {
-	AuthService *forwardauth.Service // is nil if the route has no forward_auth
-	Middleware  *middleware.Chain    // is nil if the route has no middleware
-	addresses   *addressRules        // is nil if all addresses are allowed
+	AuthService  *forwardauth.Service // is nil if the route has no forward_auth
+	Middleware   *middleware.Chain    // is nil if the route has no middleware
+	addresses    *addressRules        // is nil if all addresses are allowed
+	requiredJSON jsonfield.Matcher
 
 	// See [Snapshot.AuthPolicy].
 	authenticates  bool
@@ -65,6 +67,26 @@ func (r *Route) checkAddress(ip netip.Addr) error {
 	return nil
 }
 
+// CheckJSON returns [problem.JSONDenied] unless a body has the values in require.json.
+func (r *Route) CheckJSON(values jsonfield.Values) error {
+	path := r.Access.requiredJSON.FindMismatch(values)
+	if path == "" {
+		return nil
+	}
+
+	cause := "the body has another value"
+	if values.Get(path).Text == "" {
+		cause = "the body lacks the field"
+	}
+	return problem.JSONDenied.Because("%s; %s is %s",
+		cause, r.Setting("require.json."+path), abbreviate(r.Config.Require.JSON[path]))
+}
+
+// ExplainJSON returns the error for a request from which the route cannot read its JSON fields.
+func (r *Route) ExplainJSON(p *problem.Problem, cause string) error {
+	return p.Because("%s uses fields of the body, and %s", setting.Path(r.Key), cause)
+}
+
 // compileAccess compiles the verifier, and the access rules of all routes.
 func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 	cfg := s.Config
@@ -73,8 +95,10 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 	// The verifier needs the distinct requirements of all plan rules and routes.
 	requirements := slices.Clone(s.Limits.Requirements)
 	for _, r := range s.Routes {
-		if r.Config.Require != nil || len(r.Config.Issuers) > 0 {
-			required := *cmp.Or(r.Config.Require, &auth.Requirement{})
+		r.Access.requiredJSON = r.Config.Require.OfBody().Compile()
+
+		if ofUser := r.Config.Require.OfUser(); ofUser != nil || len(r.Config.Issuers) > 0 {
+			required := *cmp.Or(ofUser, &auth.Requirement{})
 			required.Issuers = append(required.Issuers, r.Config.Issuers...) // append keeps nil as nil
 			requirements, r.Access.requirement = auth.InternRequirement(requirements, required)
 		}

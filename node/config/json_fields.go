@@ -1,0 +1,177 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/jsonfield"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+)
+
+// This file has the checks for the keys that read the JSON body: json:PATH in key_by, if_json and require.json.
+
+// JSONPaths returns the paths of the keys that are written as json:PATH.
+func (k KeyBy) JSONPaths() (paths []string) {
+	for _, key := range k {
+		if path, isJSON := strings.CutPrefix(key, reqvalue.JSON+":"); isJSON {
+			paths = append(paths, path)
+		}
+	}
+	return paths
+}
+
+// IsConditional reports whether the limit has if_json. Clients can avoid such a limit, so it protects nothing.
+func (l *RateLimit) IsConditional() bool { return len(l.IfJSON) > 0 }
+
+// ReadsJSON reports whether the limit can only be checked once the body has been read.
+func (l *RateLimit) ReadsJSON() bool { return l.IsConditional() || len(l.KeyBy.JSONPaths()) > 0 }
+
+// jsonKey returns the key because of which a limit reads the body.
+func (l *RateLimit) jsonKey() string {
+	if l.IsConditional() {
+		return "if_json"
+	}
+	return "key_by"
+}
+
+// JSONReaderOf returns the reader for all fields that route i uses, or nil if the route does not read the body.
+func (c *Config) JSONReaderOf(i int) (*jsonfield.Reader, error) {
+	r := &c.Routes[i]
+
+	var paths []string
+	conditions := []jsonfield.Condition{r.Require.OfBody()}
+	for _, upstream := range r.Upstreams {
+		conditions = append(conditions, upstream.IfJSON)
+	}
+	for _, l := range c.commonLimits(i) {
+		conditions = append(conditions, l.config.IfJSON)
+		paths = append(paths, l.config.KeyBy.JSONPaths()...)
+	}
+	return jsonfield.NewReader(conditions, paths...)
+}
+
+// validateJSONFields checks the keys that read the body against the other settings of their routes.
+func (c *Config) validateJSONFields() error {
+	var errs []error
+
+	shared := c.GlobalRateLimit.at("global_rate_limit")
+	for _, name := range slices.Sorted(maps.Keys(c.Plans)) {
+		shared = append(shared, c.Plans[name].at("plans."+name)...)
+	}
+	for _, l := range shared {
+		errs = append(errs, check.If(l.config.ReadsJSON(), l.path+"."+l.config.jsonKey(),
+			"must only use JSON fields in the rate_limit of a route, because here all routes would refuse other "+
+				"bodies; move the limit there, with by_plan for the numbers of plans"))
+	}
+	if err := errors.Join(errs...); err != nil {
+		return err
+	}
+
+	for i := range c.Routes {
+		errs = append(errs, c.validateJSONRoute(i))
+	}
+	return errors.Join(errs...)
+}
+
+func (c *Config) validateJSONRoute(i int) error {
+	r := &c.Routes[i]
+	path := fmt.Sprintf("routes[%d]", i)
+
+	reader, err := c.JSONReaderOf(i)
+	if err != nil || reader == nil {
+		return check.Section(path, err)
+	}
+
+	errs := []error{check.If(r.StreamRequests, path+".stream_requests",
+		"must be false on a route that uses JSON fields, which needs the whole body, got true")}
+
+	hasJSONLimit := false
+	for _, l := range c.commonLimits(i) {
+		if !l.config.ReadsJSON() {
+			continue
+		}
+		hasJSONLimit = true
+
+		mayCheckPasswordFirst := r.ForwardAuth != nil || len(r.Middleware) > 0
+		errs = append(errs, check.If(l.config.FailureCodes() != nil && mayCheckPasswordFirst,
+			l.path+"."+l.config.jsonKey(), "must not use JSON fields with cost_from: status:CODES, because %s has "+
+				"middleware or forward_auth, which could check a password before the body is read", path))
+	}
+
+	// Such a limit cannot reject a request before its body is in memory, and anybody can send one.
+	isPublic := !r.AuthRequired && r.ForwardAuth == nil
+	hasOwnMaximum := c.source.IsSet(path+".max_body_bytes") || c.source.IsSet("defaults.max_body_bytes")
+	errs = append(errs, check.If(hasJSONLimit && isPublic && !hasOwnMaximum, path+".max_body_bytes",
+		"must be written on a route without a login whose limits use JSON fields, because strangers could fill "+
+			"server.max_buffered_bytes with bodies of %d bytes, got none; for a login form, write 8192",
+		r.MaxBodyBytes))
+
+	return errors.Join(errs...)
+}
+
+// validateRepeated checks a limit that has the same name, or the same key and period, as an earlier one in its list.
+// With if_json, the two can be a price list, of which a request pays the highest cost that applies.
+func (l *RateLimit) validateRepeated(earlier limitAt) error {
+	other := earlier.config
+	isPriceList := l.Name != "" && (l.IsConditional() || other.IsConditional())
+	if !isPriceList {
+		return check.Errorf("key_by",
+			"must differ from the other limits here, or its per or name must, got %q again", l.KeyBy.String())
+	}
+
+	hides := func(a, b *RateLimit) bool {
+		exemptsOthers := len(without(a.Except, b.Except)) > 0
+		return a.Tokens() >= b.Tokens() && a.IfJSON.Covers(b.IfJSON) && !exemptsOthers
+	}
+	const rule = "a request pays only the highest cost of the limits with one name"
+	switch {
+	case hides(other, l):
+		return check.Errorf("cost", "must be higher than the %d of %s, which applies to the same requests, got %d; %s",
+			other.Tokens(), earlier.path, l.Tokens(), rule)
+	case hides(l, other):
+		return check.Errorf("cost", "must be lower than the %d of %s, whose requests it includes, got %d; %s",
+			other.Tokens(), earlier.path, l.Tokens(), rule)
+	}
+	return nil
+}
+
+// jsonKeyWarnings warns of limits by a JSON field on routes where nothing bounds how many values a caller can invent.
+func (c *Config) jsonKeyWarnings() (warnings []string) {
+	boundsCaller := func(l limitAt) bool {
+		isOfCaller := !slices.ContainsFunc(l.config.KeyBy, func(key string) bool {
+			return KeyBy{key}.Scope() == limiter.ScopeHeader
+		})
+		return isOfCaller && isAllowance(*l.config) && l.config.canReject()
+	}
+
+	warned := map[string]bool{}
+	for i := range c.Routes {
+		isInvented := func(path string) bool {
+			accepted := c.Routes[i].Require.OfBody()[path]
+			return len(accepted) == 0 || strings.Contains(strings.Join(accepted, ""), "*")
+		}
+
+		for _, limits := range c.limitsByCaller(i) {
+			if slices.ContainsFunc(limits, boundsCaller) {
+				continue
+			}
+
+			for _, l := range limits {
+				path := c.pathAsWritten(l)
+				if warned[path] || !slices.ContainsFunc(l.config.KeyBy.JSONPaths(), isInvented) {
+					continue
+				}
+
+				warned[path] = true
+				warnings = append(warnings, path+": a client can invent any number of values for this key, and each "+
+					"gets a full bucket. Beside it, add a limit by ip or by user, such as {key_by: ip, rps: 10}.")
+			}
+		}
+	}
+	return warnings
+}
