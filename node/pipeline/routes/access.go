@@ -21,10 +21,9 @@ import (
 
 // Access decides who may use a route. The zero value admits everybody.
 type Access struct {
-	AuthService  *forwardauth.Service // is nil if the route has no forward_auth
-	Middleware   *middleware.Chain    // is nil if the route has no middleware
-	addresses    *addressRules        // is nil if all addresses are allowed
-	requiredJSON jsonfield.Matcher
+	AuthService *forwardauth.Service // is nil if the route has no forward_auth
+	Middleware  *middleware.Chain    // is nil if the route has no middleware
+	addresses   *addressRules        // is nil if all addresses are allowed
 
 	// See [Snapshot.AuthPolicy].
 	authenticates  bool
@@ -69,7 +68,7 @@ func (r *Route) checkAddress(ip netip.Addr) error {
 
 // CheckJSON returns [problem.JSONDenied] unless a body has the values in require.json.
 func (r *Route) CheckJSON(values jsonfield.Values) error {
-	path := r.Access.requiredJSON.FindMismatch(values)
+	path := r.requiredJSON.FindMismatch(values)
 	if path == "" {
 		return nil
 	}
@@ -95,8 +94,6 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 	// The verifier needs the distinct requirements of all plan rules and routes.
 	requirements := slices.Clone(s.Limits.Requirements)
 	for _, r := range s.Routes {
-		r.Access.requiredJSON = r.Config.Require.OfBody().Compile()
-
 		if ofUser := r.Config.Require.OfUser(); ofUser != nil || len(r.Config.Issuers) > 0 {
 			required := *cmp.Or(ofUser, &auth.Requirement{})
 			required.Issuers = append(required.Issuers, r.Config.Issuers...) // append keeps nil as nil
