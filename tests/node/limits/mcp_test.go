@@ -48,7 +48,8 @@ func TestMCPClientFollowsTheRedirectToATrailingSlash(t *testing.T) {
 			token := nodetest.TokenWith(t, map[string]any{"scope": "mcp:tools"})
 			ping := func(path string) harness.Response {
 				const body = `{"jsonrpc": "2.0", "id": 1, "method": "ping"}`
-				return harness.Request(t, http.MethodPost, node.URL(path), body, "Authorization", token)
+				return harness.Request(t, http.MethodPost, node.URL(path), body,
+					"Authorization", token, "Content-Type", "application/json")
 			}
 
 			redirect := ping("/mcp")

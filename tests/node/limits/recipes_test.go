@@ -56,7 +56,8 @@ defaults: {rate_limit: {name: calls, key_by: user, quota: 10, per: month, by_pla
 	}
 }
 
-// The guide allows a user 20 messages a minute. Inventing or omitting the name of the tool must not raise that.
+// The guide allows a user 10 calls of a tool in a minute. Inventing or omitting its name in the header must not raise
+// that.
 func TestRecipeForMCPHoldsWithAnyToolName(t *testing.T) {
 	t.Parallel()
 	node := startRecipe(t, "docs/guides/language-models.md", "MCP servers", "")
@@ -70,15 +71,15 @@ func TestRecipeForMCPHoldsWithAnyToolName(t *testing.T) {
 		token := nodetest.TokenWith(t, map[string]any{"sub": user, "scope": "mcp:tools"})
 
 		served := 0
-		for call := range 60 { // any number above 20; the clock stands still
-			headers := append(headersOf(call), "Authorization", token)
+		for call := range 60 { // any number above 10; the clock stands still
+			headers := append(headersOf(call), "Authorization", token, "Content-Type", "application/json")
 			if harness.Request(t, http.MethodPost, node.URL("/mcp"), body, headers...).Status == http.StatusOK {
 				served++
 			}
 		}
 
-		if served != 20 {
-			t.Errorf("%s: %d calls are served, want 20", user, served)
+		if served != 10 {
+			t.Errorf("%s: %d calls are served, want 10", user, served)
 		}
 	}
 }
