@@ -187,11 +187,26 @@ func mayReturn(route *config.Route, status int) bool {
 	case 403:
 		checksAddress := len(route.Allow) > 0 || len(route.Deny) > 0
 		checksIdentity := route.Require.OfUser() != nil || len(route.Issuers) > 0 || len(route.IdentityInRewrite()) > 0
-		return checksAddress || checksIdentity
+		return checksAddress || checksIdentity || restrictsJSON(route)
+	case 415:
+		return readsJSON(route)
 	case 505: // for unknown HTTP versions, which the document cannot describe
 		return false
 	}
 	return true
+}
+
+// readsJSON reports whether the route uses fields of the body, and so refuses all bodies except JSON.
+func readsJSON(route *config.Route) bool {
+	hasLimit := slices.ContainsFunc(route.RateLimits, func(l config.RateLimit) bool { return l.ReadsJSON() })
+	hasGroup := len(route.Groups()[0].IfJSON) > 0 // the groups with a condition come first
+	return hasLimit || hasGroup || len(route.Require.OfBody()) > 0
+}
+
+// restrictsJSON reports whether the route refuses some values: it has require.json, or if_json on all upstreams.
+func restrictsJSON(route *config.Route) bool {
+	groups := route.Groups()
+	return len(route.Require.OfBody()) > 0 || len(groups[len(groups)-1].IfJSON) > 0
 }
 
 // describeBody describes the request body. It returns nil for methods that usually have none.
@@ -203,6 +218,13 @@ func describeBody(route *config.Route, method string) *requestBody {
 	description := "Forwarded unchanged"
 	if route.MaxBodyBytes != check.Unlimited("max_body_bytes") {
 		description += fmt.Sprintf("; at most %d bytes", route.MaxBodyBytes)
+	}
+
+	if readsJSON(route) {
+		return &requestBody{
+			Description: description + "; one JSON object in UTF-8, without a Content-Encoding",
+			Content:     map[string]content{"application/json": {Schema: map[string]any{"type": "object"}}},
+		}
 	}
 
 	return &requestBody{
@@ -221,6 +243,9 @@ func describeLimits(route *config.Route) string {
 		sentence := "At most " + limit.String()
 		if len(limit.ByPlan) > 0 {
 			sentence += ", unless your plan has another number" // the document is public, so it names no plans
+		}
+		if limit.IsConditional() && limit.Tokens() > 1 {
+			sentence += fmt.Sprintf("; such a request counts as %d", limit.Tokens())
 		}
 		sentences = append(sentences, sentence+".")
 	}

@@ -303,3 +303,58 @@ func TestMiddlewareCanRespondWithAnyStatus(t *testing.T) {
 		t.Errorf("got %v, want only the default", responses)
 	}
 }
+
+func TestRoutesThatReadJSONListTheirErrors(t *testing.T) {
+	t.Parallel()
+	tests := []struct {
+		name             string
+		keys             string
+		want403, want415 bool
+	}{
+		{
+			name: "no field",
+			keys: `upstream: "http://a"`,
+		},
+		{
+			name:    "require.json",
+			keys:    `upstream: "http://a", require: {json: {model: small}}`,
+			want403: true,
+			want415: true,
+		},
+		{
+			name:    "a limit",
+			keys:    `upstream: "http://a", max_body_bytes: 99, rate_limit: {key_by: "json:model", rps: 1}`,
+			want415: true,
+		},
+		{
+			name:    "an upstream for the remaining requests",
+			keys:    `upstreams: [{url: "http://a"}, {url: "http://b", if_json: {model: large}}]`,
+			want415: true,
+		},
+		{
+			name:    "only conditional upstreams",
+			keys:    `upstreams: [{url: "http://b", if_json: {model: large}}]`,
+			want403: true,
+			want415: true,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			doc, err := openapi3.NewLoader().LoadFromData(generate(t, "routes: [{path: /a, "+test.keys+"}]"))
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			post := doc.Paths.Find("/a").Post
+			for status, want := range map[int]bool{400: true, 403: test.want403, 415: test.want415} {
+				if got := post.Responses.Status(status) != nil; got != want {
+					t.Errorf("the status %d is listed: %t, want %t", status, got, want)
+				}
+			}
+			if isOnlyJSON := len(post.RequestBody.Value.Content) == 1; isOnlyJSON != test.want415 {
+				t.Errorf("the body must be JSON: %t, want %t", isOnlyJSON, test.want415)
+			}
+		})
+	}
+}

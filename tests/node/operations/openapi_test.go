@@ -130,6 +130,7 @@ routes:
   - {path: "/daily", upstream: "${UPSTREAM}", rate_limit: [{quota: 1, per: day}]}
   - {path: "/single/*", upstream: "${UPSTREAM}", rate_limit: [{concurrency: 1}]}
   - {path: "/stored", upstream: "${UPSTREAM}", cache: {}}
+  - {path: "/chat", upstream: "${UPSTREAM}", require: {json: {model: small}}}
   - path: /dead
     upstream: "http://127.0.0.1:1"
     breaker: {failures: 3, failure_ratio: 1, open_ms: 600000} # failure_ratio allows no trials
@@ -162,6 +163,16 @@ func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 	get("/users/1", 400, "Authorization", alice, "Authorization", "Bearer another") // two tokens
 	get("/users/1", 403, "Authorization", alice)
 	get("/far", 403)
+
+	// Bodies that a route with require.json refuses.
+	post := func(body string, wantStatus int, headers ...string) {
+		t.Helper()
+		spec.check(harness.Request(t, "POST", node.URL("/chat"), body, headers...), "POST /chat", wantStatus)
+	}
+	post(`{"model": `, 400, "Content-Type", "application/json")
+	post(`{"model": "large"}`, 403, "Content-Type", "application/json")
+	post(`{"model": "small"}`, 415, "Content-Type", "text/plain")
+	post(`{"model": "small"}`, 415, "Content-Type", "application/json", "Content-Encoding", "gzip")
 
 	// No such route or method.
 	spec.checkShared(node.Get("/nowhere"), 404)
@@ -211,7 +222,7 @@ func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 	// The other errors need a slow or faulty client, a service that is down, many connections, middleware or a bug.
 	notProvoked := []string{
 		"request-timeout", "client-closed-request", "keys-unavailable", "auth-unavailable", "usage-unavailable",
-		"quota-unavailable", "too-many-connections", "internal", "no-upstream", "encoded-body",
+		"quota-unavailable", "too-many-connections", "internal", "no-upstream",
 	}
 	for _, p := range problem.All() {
 		if !spec.seen[p.Code] && !slices.Contains(notProvoked, p.Code) {

@@ -96,6 +96,11 @@ func sendRaw(request string) func(*refusalTest) {
 	return func(r *refusalTest) { nodetest.Dial(r, r.node, request) }
 }
 
+// sendPost sends a body to /x.
+func sendPost(contentType, body string) func(*refusalTest) {
+	return func(r *refusalTest) { harness.Request(r, "POST", r.node.URL("/x"), body, "Content-Type", contentType) }
+}
+
 // withHangingUpstream provokes the refusal while the upstream never responds.
 func withHangingUpstream(provoke func(*refusalTest)) func(*refusalTest) {
 	return func(r *refusalTest) {
@@ -110,6 +115,46 @@ func sendGRPCCalls(count int, message string, headers ...string) func(*refusalTe
 		for range count {
 			nodetest.CallGRPC(r.T, r.node, "/x", message, headers...)
 		}
+	}
+}
+
+// jsonCases are the refusals by routes that read fields of the body.
+func jsonCases() []refusalCase {
+	const onlySmall = `{path: /x, upstream: "${UPSTREAM}", require: {json: {model: small}}}`
+
+	return []refusalCase{
+		{
+			name:    "repeated JSON field",
+			route:   onlySmall,
+			provoke: sendPost("application/json", `{"model": "small", "model": "`+planted+`"}`),
+
+			wantProblem: problem.BadJSON,
+			wantError:   "routes[1] uses fields of the body, and the body has model twice",
+		},
+		{
+			name:    "form instead of JSON",
+			route:   onlySmall,
+			provoke: sendPost("application/x-www-form-urlencoded", "model="+planted),
+
+			wantProblem: problem.NotJSON,
+			wantError:   "routes[1] uses fields of the body, and the Content-Type must be application/json",
+		},
+		{
+			name:    "JSON value that is not listed",
+			route:   onlySmall,
+			provoke: sendPost("application/json", `{"model": "`+planted+`"}`),
+
+			wantProblem: problem.JSONDenied,
+			wantError:   "the body has another value; routes[1].require.json.model is",
+		},
+		{
+			name:    "JSON value without an upstream",
+			route:   `{path: /x, upstreams: [{url: "${UPSTREAM}", if_json: {model: small}}]}`,
+			provoke: sendPost("application/json", `{"model": "`+planted+`"}`),
+
+			wantProblem: problem.JSONDenied,
+			wantError:   "the body meets the if_json of none of routes[1].upstreams",
+		},
 	}
 }
 
@@ -710,7 +755,7 @@ func boundCases() []refusalCase {
 // setting can cause needs a case.
 func TestAccessLogNamesTheSettingOfEachRefusal(t *testing.T) {
 	t.Parallel()
-	tests := slices.Concat(limitCases(), loginCases(), boundCases())
+	tests := slices.Concat(limitCases(), loginCases(), boundCases(), jsonCases())
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
