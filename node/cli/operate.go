@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -127,10 +128,19 @@ gateway limits set.`
 func listLimits(view *status.View) (_ any, rows []string) {
 	all := []status.Limit{}
 	add := func(owner string, limits ...status.Limit) {
-		for _, l := range limits {
-			all = append(all, l)
-			rows = append(rows, row(cmp.Or(l.Name, l.ID), owner, l.KeyBy, l.About+describeShadow(l.ShadowResult)))
+		for i, l := range limits {
+			about := l.About
+			if l.Cost > 1 || l.IfJSON != "" {
+				about += "; cost " + strconv.Itoa(l.Cost)
+			}
 
+			all = append(all, l)
+			rows = append(rows, row(cmp.Or(l.Name, l.ID), owner, l.KeyBy, about+describeShadow(l.ShadowResult)))
+
+			// The entries of a price list share their buckets, so list the buckets of plans after the last entry only.
+			if slices.ContainsFunc(limits[i+1:], func(later status.Limit) bool { return later.ID == l.ID }) {
+				continue
+			}
 			for _, plan := range slices.Sorted(maps.Keys(l.PlanIDs)) {
 				rows = append(rows, row(l.PlanIDs[plan], owner, l.KeyBy, "this limit for the plan "+plan))
 			}

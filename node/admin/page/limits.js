@@ -84,6 +84,8 @@ export function describeLimit(limit) {
   const remarks = [];
   if (limit.name) remarks.push(limit.name);
   if (limit.rate && limit.burst !== limit.rate) remarks.push(`burst ${count(limit.burst)}`);
+  if (limit.if_json) remarks.push(`if ${limit.if_json}`);
+  if (limit.cost > 1) remarks.push(`cost ${count(limit.cost)}`);
   if (limit.by_plan) remarks.push("varies by plan");
   if (limit.number_from) remarks.push("varies by caller");
   const strictness = describeStrictness(limit);

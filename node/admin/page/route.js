@@ -22,7 +22,8 @@ let opened = null; // the index and the label of the open route, and when its de
 
 /** Returns short names for the rules that decide who may use a route. */
 export function accessRules(route) {
-  const rules = (route.access ?? []).map((setting) => accessLabels[setting] ?? setting);
+  const labels = { ...accessLabels, "require.json": `only if ${route.require_json}` };
+  const rules = (route.access ?? []).map((setting) => labels[setting] ?? setting);
   return [authLabels[route.auth], ...rules].filter(Boolean);
 }
 
@@ -88,12 +89,19 @@ function describeRoute(route, state) {
     { name: "Note", lines: notes.flatMap(describeProblem) },
     { name: "Latency", lines: describeLatency(route) },
     { name: "Matches", lines: [describeMatch(route)] },
-    { name: "Access", lines: [accessRules(route).join(", ") || "public"] },
+    { name: "Access", lines: [describeAccess(route)] },
     { name: "Limits", lines: describeLimits(route, state) },
     { name: "Upstreams", lines: upstreamNames(route) },
     { name: "Backends", lines: route.backends.map(describeBackend) },
     { name: "Refusals", lines: refusals.map(describeRefusal) },
   ];
+}
+
+/** A route with only require.json is still public, because that rule says nothing about who the caller is. */
+function describeAccess(route) {
+  const rules = accessRules(route);
+  const isPublic = rules.length === (route.require_json ? 1 : 0);
+  return (isPublic ? ["public", ...rules] : rules).join(", ");
 }
 
 function describeLatency(route) {

@@ -55,9 +55,20 @@ function healthBadge(backend) {
 
 export const healthOf = (backend) => (isOpen(backend) ? "breaker open" : healthBadge(backend).label);
 
+/** Names the upstreams of a route, each with its condition, as in "large:8000 (backup, if model is large-*)". */
 export function upstreamNames(route) {
-  const backups = (route.backups ?? []).map((name) => `${name} (backup)`);
-  return [...route.upstreams, ...backups];
+  const groups = route.upstream_groups ?? [route];
+  return groups.flatMap(({ upstreams, backups = [], if_json: ifJSON }) => {
+    const conditions = [];
+    if (ifJSON) conditions.push(`if ${ifJSON}`);
+    else if (groups.length > 1) conditions.push("otherwise");
+
+    const describe = (name, remarks) => (remarks.length > 0 ? `${name} (${remarks.join(", ")})` : name);
+    return [
+      ...upstreams.map((name) => describe(name, conditions)),
+      ...backups.map((name) => describe(name, ["backup", ...conditions])),
+    ];
+  });
 }
 
 /**

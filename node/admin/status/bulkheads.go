@@ -9,7 +9,6 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
 // This file reports the bulkheads that are full: as problems for the whole cluster, and as events and log lines for
@@ -47,7 +46,7 @@ func fullBulkheads(refusals []refusal.Refusal, now time.Time) (shares []budget.S
 // bulkheadProblems lists the bulkheads that are full on any node.
 func bulkheadProblems(view *View) (problems []Problem) {
 	for _, share := range fullBulkheads(view.Refusals, view.Now) {
-		isInBulkhead := func(r Route) bool { return routes.BulkheadName(r.Upstreams, r.Backups) == share.Upstream }
+		isInBulkhead := func(r Route) bool { return r.usesBulkhead(share.Upstream) }
 		upstream := "upstream " + share.Upstream + nameRoutes(view, isInBulkhead)
 
 		// Clients alone can fill the queue and the buffers while the upstream is idle, so it is not blamed for them.

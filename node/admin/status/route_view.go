@@ -27,6 +27,11 @@ type Route struct {
 	Limits    []Limit  `json:"limits"`
 	HasPlans  bool     `json:"has_plans"` // the limits of the plans can apply too
 
+	// Groups is set if an upstream has if_json, in the order in which the groups are tried. Upstreams and Backups then
+	// have the upstreams of all groups.
+	Groups      []UpstreamGroup `json:"upstream_groups,omitempty"`
+	RequireJSON string          `json:"require_json,omitempty"` // what the body must have, in words
+
 	Load
 	Failing string `json:"failing,omitempty"` // 4xx, 499 or 5xx if too many recent requests have such a status
 
@@ -99,6 +104,10 @@ type Limit struct {
 	Shadow bool   `json:"shadow,omitempty"`
 	Strict bool   `json:"strict,omitempty"` // for callers with the limit's own number
 
+	// The entries of a price list have the same ID, and differ in IfJSON and Cost.
+	IfJSON string `json:"if_json,omitempty"` // the condition in words, as in "model is large-*"
+	Cost   int    `json:"cost"`              // the tokens that a request takes in advance
+
 	Unit       string `json:"unit"` // what it counts, see [config.RateLimit.Counted]
 	NumberFrom string `json:"number_from,omitempty"`
 	// ByPlan has the rate, quota or concurrency of each plan in by_plan. It is 0 for a plan that is allowed nothing,
@@ -160,9 +169,7 @@ func newRoute(compiled *routes.Route, cfg *config.Route, usage routeUsage) Route
 		Paths:     cfg.Path,
 		Hosts:     cfg.Hosts,
 	}
-	if compiled.Upstream != nil {
-		route.Upstreams, route.Backups = compiled.Upstream.Names()
-	}
+	route.setUpstreams(compiled.Groups)
 
 	failsOnPurpose := cfg.Respond != nil && cfg.Respond.Status >= http.StatusBadRequest
 	if !failsOnPurpose {
@@ -182,8 +189,12 @@ func newRoute(compiled *routes.Route, cfg *config.Route, usage routeUsage) Route
 	if len(cfg.Middleware) > 0 {
 		route.Access = append(route.Access, "middleware")
 	}
-	if cfg.Require != nil {
+	if cfg.Require.OfUser() != nil {
 		route.Access = append(route.Access, "require")
+	}
+	if required := cfg.Require.OfBody(); len(required) > 0 {
+		route.Access = append(route.Access, "require.json")
+		route.RequireJSON = required.String()
 	}
 
 	switch {
@@ -216,6 +227,8 @@ func newLimits(list []*limits.Limit, shadows shadowResults) []Limit {
 			Shadow:  l.Shadow,
 			Strict:  l.IsStrict(),
 			PlanIDs: l.PlanIDs(),
+			IfJSON:  l.Config.IfJSON.String(),
+			Cost:    l.Config.Tokens(),
 
 			Unit:         l.Config.Counted(),
 			NumberFrom:   l.Config.NumberFrom,

@@ -84,3 +84,30 @@ routes:
 		return problems == "" && strings.HasPrefix(notes, "6 of 11 requests match no route")
 	})
 }
+
+// Nothing listens on port 1. Most requests succeed, so the route's statistics alone would show no problem.
+func TestGroupWithoutAWorkingUpstreamIsAProblem(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `
+routes:
+  - name: chat
+    path: /chat
+    breaker: {failures: 1, failure_ratio: 1, open_ms: 600000}
+    upstreams:
+      - {url: "${UPSTREAM}"}
+      - {url: "http://127.0.0.1:1", if_json: {model: large}}
+`)
+	post := func(body string) harness.Response {
+		return harness.Request(t, "POST", node.URL("/chat"), body, "Content-Type", "application/json")
+	}
+
+	post(`{"model": "large"}`).CheckStatus(t, "the model that is down", 502)
+	for range 5 {
+		post(`{"model": "small"}`).CheckStatus(t, "another model", 200)
+	}
+
+	testutil.Eventually(t, "the status names the route and the condition", func() bool {
+		problems, _ := statusOf(t, node)
+		return strings.Contains(problems, "route chat has no working upstream for requests where model is large")
+	})
+}
