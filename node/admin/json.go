@@ -19,14 +19,20 @@ import (
 // maxBodyBytes bounds the body of a request.
 const maxBodyBytes = 4 << 10
 
-var errBodyTooLarge = fiber.NewError(fiber.StatusBadRequest, fmt.Sprintf("body must be at most %d bytes", maxBodyBytes))
+var errBodyTooLarge = fiber.NewError(fiber.StatusBadRequest,
+	fmt.Sprintf("body must be at most %d bytes, or %d for POST /route", maxBodyBytes, MaxRouteRequestBytes))
 
 // readJSON decodes the body of a request, whatever its Content-Type is. For a malformed body, it returns a 400 error
 // that shows the example. Unlike Fiber's Bind, it never decompresses, and it rejects unknown, duplicate and miscased
 // names, so a proxy or a person who checks a request cannot read it differently than the node does.
 func readJSON(c fiber.Ctx, into any, example string) error {
+	return readJSONUpTo(c, maxBodyBytes, into, example)
+}
+
+// readJSONUpTo is like [readJSON] with another bound than maxBodyBytes.
+func readJSONUpTo(c fiber.Ctx, maxBytes int, into any, example string) error {
 	body := c.BodyRaw()
-	if len(body) > maxBodyBytes {
+	if len(body) > maxBytes {
 		return errBodyTooLarge
 	}
 

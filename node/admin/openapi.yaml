@@ -344,7 +344,9 @@ paths:
       operationId: explainRequest
       tags: [Configuration]
       summary: Explain what this node would do with a request
-      description: Nothing is forwarded, charged or recorded. Secrets and credentials are masked.
+      description: >-
+        Nothing is forwarded, charged or recorded. Secrets and credentials are masked. The request to this endpoint can
+        have 32,768 bytes.
       requestBody:
         required: true
         content:
@@ -356,6 +358,9 @@ paths:
                 method: {type: string, default: GET}
                 url: {type: string, description: "An http or https URL, or a path"}
                 headers: {type: object, additionalProperties: {type: string}}
+                body:
+                  type: string
+                  description: Its Content-Type is application/json, unless headers has another one
                 ip: {type: string, default: 192.0.2.1, description: The source address of the connection}
                 claims: {type: object, additionalProperties: {type: string}, description: The claims of a valid JWT}
             example: {method: GET, url: "https://shop.example.com/items/1", claims: {sub: ann}}

@@ -8,11 +8,15 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
 )
 
+// MaxRouteRequestBytes bounds an encoded [RouteRequest]. It is larger than [maxBodyBytes], to have room for a prompt.
+const MaxRouteRequestBytes = 32 << 10
+
 // RouteRequest is the body of POST /route: a request to explain.
 type RouteRequest struct {
 	Method  string            `json:"method"`
 	URL     string            `json:"url"`
 	Headers map[string]string `json:"headers"`
+	Body    string            `json:"body,omitempty"`
 	IP      string            `json:"ip"`
 	Claims  map[string]string `json:"claims"`
 }
@@ -27,7 +31,8 @@ type routeResponse struct {
 // contain credentials.
 func (s *Server) explainRoute(c fiber.Ctx) error {
 	var in RouteRequest
-	if err := readJSON(c, &in, `{"method": "GET", "url": "https://example.com/a"}`); err != nil {
+	const example = `{"method": "GET", "url": "https://example.com/a"}`
+	if err := readJSONUpTo(c, MaxRouteRequestBytes, &in, example); err != nil {
 		return err
 	}
 
@@ -35,6 +40,7 @@ func (s *Server) explainRoute(c fiber.Ctx) error {
 		Method:  cmp.Or(in.Method, fiber.MethodGet),
 		URL:     in.URL,
 		Headers: explain.HeaderLines(in.Headers),
+		Body:    in.Body,
 		IP:      in.IP,
 		Claims:  in.Claims,
 	})

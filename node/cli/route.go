@@ -1,10 +1,12 @@
 package cli
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"os"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -17,13 +19,20 @@ import (
 
 func (a *app) routeCommand() *cobra.Command {
 	var noEnv bool
+	var data string
 	request := explain.Request{Claims: map[string]string{}}
 
 	const short = "Explain what the gateway would do with a request"
 	var cmd *cobra.Command
 	cmd = a.command("route METHOD URL", short, configFlag|apiFlags, func(args []string) error {
+		body, err := readData(data)
+		if err != nil {
+			return err
+		}
+
 		request.Method = args[0]
 		request.URL = args[1]
+		request.Body = body
 		if cmd.Flags().Changed("admin") {
 			return a.explainOnNode(request)
 		}
@@ -39,8 +48,11 @@ func (a *app) routeCommand() *cobra.Command {
 		return a.print(result, strings.TrimSuffix(result.Text(), "\n"))
 	})
 
-	cmd.Example = "  gateway route GET https://shop.example.com/admin/x --claim sub=ann"
+	cmd.Example = "  gateway route GET https://shop.example.com/admin/x --claim sub=ann\n" +
+		`  gateway route POST /v1/chat/completions -d '{"model": "small"}'`
 	cmd.Flags().StringArrayVarP(&request.Headers, "header", "H", nil, "a header as `'NAME: VALUE'`; can be repeated")
+	cmd.Flags().StringVarP(&data, "data", "d", "", "the body as `TEXT` or @FILE; JSON by default")
+	cmd.Flags().StringVar(&data, "body", "", "another name for --data `TEXT`")
 	cmd.Flags().StringVar(&request.IP, "ip", explain.DefaultIP, "the `ADDRESS` of the client")
 	cmd.Flags().Var(claimsFlag(request.Claims), "claim", "a claim of a valid token; can be repeated")
 	cmd.Flags().BoolVar(&noEnv, "no-env", false, "ignore all environment variables")
@@ -51,8 +63,27 @@ func (a *app) routeCommand() *cobra.Command {
 	flag.DefValue = ""
 	cmd.MarkFlagsMutuallyExclusive("admin", "config")
 	cmd.MarkFlagsMutuallyExclusive("admin", "no-env")
+	cmd.MarkFlagsMutuallyExclusive("data", "body")
 
 	return cmd
+}
+
+// readData returns the body for the value of --data, which is the body itself, or @ and the name of a file.
+func readData(data string) (string, error) {
+	path, isFile := strings.CutPrefix(data, "@")
+	if !isFile {
+		return data, nil
+	}
+	if path == "-" {
+		path = "/dev/stdin"
+	}
+
+	text, err := textfile.Read(path)
+	if err != nil {
+		// Do not wrap err: a position in it would be printed with the name of the configuration file.
+		return "", fmt.Errorf("cannot read the body: %s", err.Error())
+	}
+	return string(text), nil
 }
 
 // explainOnNode has a running node explain the request, and prints the result. Unlike the configuration file, a node
@@ -66,6 +97,16 @@ func (a *app) explainOnNode(r explain.Request) error {
 			return usageError("--header: must be 'NAME: VALUE', and with --admin, a name must not be repeated")
 		}
 		body.Headers[name] = strings.TrimSpace(value)
+	}
+
+	// The encoder would repair invalid UTF-8, so the node would explain another body.
+	if !utf8.ValidString(r.Body) {
+		return usageError("--data: must be UTF-8 with --admin; for another body, use --config")
+	}
+	body.Body = r.Body
+	if encoded, err := json.Marshal(body); err == nil && len(encoded) > admin.MaxRouteRequestBytes {
+		return usageError("--data: with --admin, the request must have at most %d bytes as JSON, got %d; use --config",
+			admin.MaxRouteRequestBytes, len(encoded))
 	}
 
 	var result struct{ Text string }
@@ -112,7 +153,10 @@ func (a *app) testCommand() *cobra.Command {
     claims: {sub: ann}    # also headers and ip
     route: api
     plan: default
-    upstream_url: "http://api:8080/1"`
+    upstream_url: "http://api:8080/1"
+  - request: "POST /v1/chat/completions"
+    body: {model: large}  # sent as JSON; a string is sent as it is
+    status: 403`
 	cmd.Flags().BoolVar(&noEnv, "no-env", false, "ignore all environment variables")
 	return cmd
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/jsonfield"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/response"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
@@ -25,6 +26,9 @@ type DryRun struct {
 	Code    string               // the problem code that the client gets for Err
 	User    string
 	Plan    limits.Plan
+
+	JSON  jsonfield.Values // the fields that the route has read from the body
+	Group *routes.Group    // is one of the route's Groups once the body has selected it
 
 	Limits    []limits.Check
 	Upstreams []proxy.Preview // is empty if the gateway responds itself
@@ -57,6 +61,8 @@ func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, creden
 	run.Status = req.response.Status()
 	run.User = req.principal.User
 	run.Plan = req.limits.Plan()
+	run.JSON = req.json
+	run.Group = req.group
 	run.Limits = req.limits.Checks()
 	run.Err = req.response.Err()
 	if run.Err != nil {

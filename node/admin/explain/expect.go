@@ -18,12 +18,14 @@ type testCase struct {
 	IP      string            `yaml:"ip"`
 	Claims  map[string]string `yaml:"claims"`
 
+	Body strictyaml.Deferred `yaml:"body"` // see decodeBody
+
 	// The remaining fields are the expected results. A nil field is not checked.
 	Route  *string `yaml:"route"`
 	Status *int    `yaml:"status"`
 	// Plan is the caller's plan. An empty name expects that the caller has none.
 	Plan *string `yaml:"plan"`
-	// UpstreamURL is the URL that one of the route's upstreams must get. An empty URL expects that the request is not
+	// UpstreamURL is the URL that one of the selected upstreams must get. An empty URL expects that the request is not
 	// forwarded.
 	UpstreamURL *string `yaml:"upstream_url"`
 }
@@ -92,8 +94,19 @@ func (e *Explainer) runCase(c testCase, source *strictyaml.Document) (Outcome, e
 		return Outcome{}, errors.New("must expect a route, a status, a plan or an upstream_url, got none")
 	}
 
-	request := Request{Method: words[0], URL: words[1], Headers: HeaderLines(c.Headers), IP: c.IP, Claims: c.Claims}
-	got, err := e.Explain(request)
+	body, err := decodeBody(c.Body, "body")
+	if err != nil {
+		return Outcome{}, err
+	}
+
+	got, err := e.Explain(Request{
+		Method:  words[0],
+		URL:     words[1],
+		Headers: HeaderLines(c.Headers),
+		Body:    body,
+		IP:      c.IP,
+		Claims:  c.Claims,
+	})
 	if err != nil {
 		return Outcome{}, err
 	}

@@ -38,6 +38,7 @@ type Request struct {
 	Method  string
 	URL     string            // a full URL, or a path on http://localhost
 	Headers []string          // each as "Name: value"
+	Body    string            // is sent as application/json, unless Headers has a Content-Type
 	IP      string            // the source address; defaults to DefaultIP
 	Claims  map[string]string // stand for a valid token or API key with these claims; see [auth.DryRun]
 }
@@ -83,6 +84,10 @@ func (r Request) simulate(credentials *auth.DryRun) (server.Simulated, error) {
 			hasHost = true
 		}
 	}
+	bodyHeaders, err := r.bodyHeaders()
+	if err != nil {
+		errs = append(errs, err)
+	}
 	if len(errs) > 0 {
 		return server.Simulated{}, errors.Join(errs...)
 	}
@@ -91,7 +96,7 @@ func (r Request) simulate(credentials *auth.DryRun) (server.Simulated, error) {
 	host := url[2]
 	target := "/" + strings.TrimPrefix(url[3], "/")
 
-	lines := append([]string{r.Method + " " + target + " HTTP/1.1"}, r.Headers...)
+	lines := slices.Concat([]string{r.Method + " " + target + " HTTP/1.1"}, r.Headers, bodyHeaders)
 	if !hasHost {
 		lines = append(lines, "Host: "+cmp.Or(host, "localhost"))
 	}
@@ -100,7 +105,7 @@ func (r Request) simulate(credentials *auth.DryRun) (server.Simulated, error) {
 	}
 
 	text := strings.Join(lines, "\r\n") + "\r\n\r\n"
-	return server.Simulated{Header: text, Peer: peer.Unmap(), IsTLS: scheme == "https"}, nil
+	return server.Simulated{Header: text, Body: r.Body, Peer: peer.Unmap(), IsTLS: scheme == "https"}, nil
 }
 
 // Result is what the gateway does with a request. Its exported fields contain no secrets.
@@ -121,6 +126,8 @@ type Result struct {
 
 	OtherRoutes     []OtherRoute        `json:"other_routes,omitempty"`
 	Access          []string            `json:"access,omitempty"`
+	Fields          map[string]string   `json:"json_fields,omitempty"` // what the route has read from the body
+	Groups          []Group             `json:"upstream_groups,omitempty"`
 	Limits          []limits.Check      `json:"limits,omitempty"`
 	Upstreams       []Upstream          `json:"upstreams,omitempty"`
 	ResponseHeaders map[string][]string `json:"response_headers,omitempty"` // see isShownResponseHeader
@@ -179,6 +186,8 @@ func (e *Explainer) Explain(r Request) (*Result, error) {
 		result.Setting = route.Key
 		result.Line = e.lineOf(route)
 		result.Access = e.accessRules(route)
+		result.Fields = masker.fields(run.JSON)
+		result.Groups = groupsOf(run)
 	}
 	if len(run.Upstreams) > 0 {
 		result.JWTRemoved = e.whyJWTIsRemoved(run.Route)

@@ -111,6 +111,25 @@ func whyHidden(hidden *config.Route, run *pipeline.DryRun) string {
 	return "the route that names the method wins"
 }
 
+// Group is a set of upstreams that share one if_json.
+type Group struct {
+	IfJSON     string `json:"if_json,omitempty"` // in words; empty for the group that gets the remaining requests
+	IsSelected bool   `json:"selected"`
+}
+
+// groupsOf lists the groups of the request's route in the order in which they are tried, if an upstream has if_json.
+func groupsOf(run *pipeline.DryRun) (groups []Group) {
+	all := run.Route.Groups
+	if len(all) == 1 && all[0].Condition == "" {
+		return nil
+	}
+
+	for _, group := range all {
+		groups = append(groups, Group{IfJSON: group.Condition, IsSelected: group == run.Group})
+	}
+	return groups
+}
+
 // accessRules returns the settings that decide who may use a route, each as a line such as "auth_required: true".
 func (e *Explainer) accessRules(route *routes.Route) (rules []string) {
 	cfg := route.Config

@@ -63,6 +63,7 @@ func (r *Result) Text() string {
 		section("access", "open to everybody")
 	}
 	section("access", r.Access...)
+	section("body", describeFields(r.Fields)...)
 
 	var limits []string
 	for _, limit := range r.Limits {
@@ -72,6 +73,9 @@ func (r *Result) Text() string {
 		}
 		if limit.IsShadow {
 			line += ", shadow"
+		}
+		if limit.Cost > 1 || limit.IfJSON != "" {
+			line += fmt.Sprint(", cost ", limit.Cost)
 		}
 		if limit.Key != "" {
 			line += "; counted as " + limit.Key
@@ -87,6 +91,7 @@ func (r *Result) Text() string {
 		section("jwt", "not forwarded, because "+r.JWTRemoved, "to forward it, write forward_jwt: true")
 	}
 
+	section("groups", describeGroups(r.Groups)...)
 	for _, u := range r.Upstreams {
 		title := "upstream"
 		if u.IsBackup {
@@ -106,6 +111,28 @@ func describeRoute(name, setting string, line int) string {
 		return name
 	}
 	return fmt.Sprintf("%s (%s, line %d)", name, setting, line)
+}
+
+// describeFields quotes the values, so that spaces at their ends and invisible characters show.
+func describeFields(fields map[string]string) (lines []string) {
+	for _, path := range slices.Sorted(maps.Keys(fields)) {
+		lines = append(lines, fmt.Sprintf("%s: %q", path, fields[path]))
+	}
+	return lines
+}
+
+func describeGroups(groups []Group) (lines []string) {
+	for _, group := range groups {
+		line := "otherwise"
+		if group.IfJSON != "" {
+			line = "if " + group.IfJSON
+		}
+		if group.IsSelected {
+			line += " (selected)"
+		}
+		lines = append(lines, line)
+	}
+	return lines
 }
 
 func describeHeaders(headers map[string][]string) (lines []string) {

@@ -15,6 +15,7 @@ export const explain = {
       { name: "url", label: "URL", value: url, placeholder: "https://example.com/orders", required: "", autofocus: "" },
       { name: "ip", label: "Client address", value: ip, placeholder: "optional" },
       { name: "headers", label: "Headers, one per line", rows: 2, placeholder: "Accept: application/json" },
+      { name: "body", label: "Body", rows: 2, placeholder: '{"model": "small"}' },
       { name: "claims", label: "Claims of a valid token", value: claims, rows: 2, placeholder: "sub=ann" },
     ],
     buttons: [{ label: "Explain", run: explainRequest }],

@@ -15,10 +15,14 @@ type Check struct {
 	IsReached bool   `json:"reached"`       // the request gets as far as this limit
 	Key       string `json:"key,omitempty"` // the key of the bucket, if the limit is reached
 
+	Cost   int    `json:"cost"`              // the setting cost: the tokens that a request takes in advance
+	IfJSON string `json:"if_json,omitempty"` // the condition that the body meets, in words
+
 	Override *exceptions.Terms `json:"override,omitempty"` // replaces the number in About
 }
 
 // Checks returns the limits of the route and of the caller's plan after a dry run, unless they exempt the caller.
+// It omits a limit whose if_json the body does not meet, and has only the entry of a price list that the request pays.
 func (r *Reservations) Checks() (checks []Check) {
 	if r.route == nil {
 		return nil
@@ -43,6 +47,8 @@ func (r *Reservations) checksUnder(plan Plan) (checks []Check) {
 			About:    l.aboutPlan(plan.Name),
 			IsShadow: l.Shadow,
 			IsStrict: allowance.isStrict(),
+			Cost:     l.cost,
+			IfJSON:   l.Config.IfJSON.String(),
 			Override: allowance.Override,
 		}
 
