@@ -63,6 +63,7 @@ routes:
   - {path: "/h2c/*", upstream: "h2c://$UPSTREAM"}
   - {path: "/retry/*", upstream: "http://$UPSTREAM", retry: {attempts: 2}}
   - {path: "/buffer/*", upstream: "http://$UPSTREAM", buffer_requests: true}
+  - {path: "/json/*", upstream: "http://$UPSTREAM", require: {json: {model: small}}}
   - {path: "/compress/*", upstream: "http://$UPSTREAM", compress: true}
   - {path: "/cache/*", upstream: "http://$UPSTREAM", cache: {ttl_s: 600}}
   - {path: "/cache-form/*", upstream: "http://$UPSTREAM", cache: {ttl_s: 600}, middleware: [form]}

@@ -17,7 +17,7 @@ import (
 
 // rows returns all ways to misbehave that TestOneAddressHoldsLittleMemory tries.
 func rows() []row {
-	return slices.Concat(reuseRows(), budgetRows(), responseHeaderRows(), connectionRows())
+	return slices.Concat(reuseRows(), budgetRows(), jsonRows(), responseHeaderRows(), connectionRows())
 }
 
 const (
@@ -235,6 +235,34 @@ func budgetRows() []row {
 			post("/form/?"+strings.Repeat("a&", 1000), urlEncoded, strings.Repeat("a&", 4000), reply{})),
 		parsed("many parts", multipartForm("/form/", 990, 0, reply{})),
 		parsed("many lines in a part", multipartForm("/form/", 1, 9000, reply{})),
+	}
+}
+
+// jsonRows make the node read the fields of a body. Its decoders are reused, and must keep nothing of what they read.
+func jsonRows() []row {
+	const size = 900_000
+	prompt := func(body string, r reply) request { return post("/json/", "application/json", body, r) }
+	longName := `"\u0061` + long(size) + `"`
+	afterwards := func(name, body string, status int) row {
+		return row{
+			name:    name,
+			history: []request{prompt(body, reply{})},
+			last:    request{target: "/nowhere"},
+			stalls:  inHeader,
+			status:  status,
+		}
+	}
+
+	return []row{
+		{
+			name:   "JSON body that waits for its response",
+			last:   prompt(`{"model": "small", "prompt": "`+long(size)+`"}`, reply{Hangs: true}),
+			stalls: inResponse,
+			extra:  forBodies,
+		},
+		afterwards("after a long JSON name", `{"model": "small", `+longName+`: 1}`, 200),
+		afterwards("after a JSON error behind a long name", `{`+longName+`: {"a": ?}}`, 400),
+		afterwards("after deeply nested JSON", `{"a": `+strings.Repeat("[", size), 400),
 	}
 }
 
