@@ -39,9 +39,14 @@ jwt_cookie: session
 api_keys: [{name: billing, hash: "` + nodetest.KeyHash(planted+"-api-key") + `"}]
 routes:
   - {path: "/users/*", upstream: "http://127.0.0.1:1", auth_required: true}
+  - path: "/hook"
+    max_body_bytes: 8192
+    require: {json: {token: "${HOOK_TOKEN}"}}
+    upstreams: [{url: "http://127.0.0.1:1", if_json: {token: "${HOOK_TOKEN}"}}]
+    rate_limit: {key_by: "json:password", rate: 1, per: hour, if_json: {token: "${HOOK_TOKEN}"}}
 `
-	node := harness.Start(t, text)
-	noVariables := func(string) (string, bool) { return "", false }
+	node := harness.Start(t, text, "HOOK_TOKEN="+planted+"-hook")
+	variables := func(name string) (string, bool) { return planted + "-hook", name == "HOOK_TOKEN" }
 
 	// output collects every response, error and log line. The end of the test searches it for secrets.
 	var output strings.Builder
@@ -73,11 +78,20 @@ routes:
 		send(node.Addr, "GET", "/users/1?access_token="+planted, nil, credential...)
 	}
 
+	// Bodies that are forwarded, limited, denied and invalid.
+	hook := `{"token": "` + planted + `-hook", "password": "` + planted + `"}`
+	for _, body := range []string{hook, hook, `{"token": "` + planted + `"}`, `{"` + planted + `": ?}`} {
+		resp := harness.Request(t, "POST", "http://"+node.Addr+"/hook", body, "Content-Type", "application/json")
+		output.WriteString(resp.Body + "\n")
+	}
+
 	// The pages of both ports.
 	for _, page := range []string{"/health", "/ready", "/metrics", "/openapi.json", "/docs"} {
 		send(node.Addr, "GET", page, nil)
 	}
-	adminPages := []string{"/", "/cluster", "/refusals", "/routes/0", "/config", "/debug/pprof/cmdline", "/login"}
+	adminPages := []string{
+		"/", "/cluster", "/refusals", "/routes/0", "/routes/1", "/config", "/debug/pprof/cmdline", "/login",
+	}
 	for _, page := range adminPages {
 		if resp := send(node.Admin, "GET", page, nil, "Authorization", "Bearer "+adminToken); resp.Status != 200 {
 			t.Errorf("%s of the admin port has status %d", page, resp.Status)
@@ -94,7 +108,7 @@ routes:
 		t.Errorf("one invalid API key prevents a reload: %v", err)
 	}
 	// The error of loading the file directly is searched too, here and below.
-	_, err = config.Load(node.File, noVariables)
+	_, err = config.Load(node.File, variables)
 	fmt.Fprintln(&output, err)
 
 	// Each file has an error in or next to a secret.
@@ -130,7 +144,7 @@ routes:
 			t.Errorf("a file with %.20q is accepted", mistake.wrong)
 		}
 
-		_, err := config.Load(node.File, noVariables)
+		_, err := config.Load(node.File, variables)
 		fmt.Fprintln(&output, err)
 		output.WriteString(strings.Join(node.Gateway.ReloadErrors(), "\n"))
 	}

@@ -26,9 +26,9 @@ func (c UpstreamConfig) Groups() (groups []Group) {
 		return []Group{{Config: c}}
 	}
 
-	byCondition := map[string]int{} // indexes in groups
+	byCondition := map[string]int{} // indexes in groups, by the ID of their condition
 	for i, upstream := range c.Upstreams {
-		condition := upstream.IfJSON.String()
+		condition := upstream.IfJSON.ID()
 		if _, exists := byCondition[condition]; !exists {
 			byCondition[condition] = len(groups)
 			group := Group{IfJSON: upstream.IfJSON, Config: c}
@@ -41,7 +41,8 @@ func (c UpstreamConfig) Groups() (groups []Group) {
 		group.indexes = append(group.indexes, i)
 	}
 
-	if i, exists := byCondition[""]; exists {
+	var noCondition jsonfield.Condition
+	if i, exists := byCondition[noCondition.ID()]; exists {
 		rest := groups[i]
 		groups = append(slices.Delete(groups, i, i+1), rest)
 	}

@@ -1,13 +1,17 @@
 package jsonfield
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"unicode"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
 // Condition maps paths to their accepted values, as it is written in if_json and require.json. A body meets it if each
@@ -26,7 +30,7 @@ func (c Condition) Validate(key string) error {
 		errs = append(errs,
 			check.Section(key+"."+path, CheckPath(path)),
 			check.If(len(c[path]) == 0 || slices.ContainsFunc(c[path], isBlank), key+"."+path,
-				`must have one or more values that are not empty, or "*" for any, got %q`, c[path]),
+				`must have one or more values that are not empty, or "*" for any, got %q`, c.ShowValues(path)),
 		)
 	}
 	return errors.Join(errs...)
@@ -35,15 +39,32 @@ func (c Condition) Validate(key string) error {
 // Paths returns the sorted paths of the condition.
 func (c Condition) Paths() []string { return slices.Sorted(maps.Keys(c)) }
 
-// String describes the condition, as in "method is tools/call and params.name is fetch or search". Conditions that
-// differ only in the order of their values have the same text.
+// ID returns a hash that is equal for conditions with the same values, in whatever order.
+func (c Condition) ID() string {
+	hash := sha256.New()
+	for _, path := range c.Paths() {
+		_, _ = fmt.Fprintf(hash, "%q %q", path, slices.Compact(slices.Sorted(slices.Values(c[path]))))
+	}
+	return hex.EncodeToString(hash.Sum(nil))
+}
+
+// String describes the condition, as in "method is tools/call and params.name is fetch or search". It is safe to show.
 func (c Condition) String() string {
 	var parts []string
 	for _, path := range c.Paths() {
-		values := slices.Compact(slices.Sorted(slices.Values(c[path])))
-		parts = append(parts, path+" is "+strings.Join(values, " or "))
+		parts = append(parts, path+" is "+strings.Join(c.ShowValues(path), " or "))
 	}
 	return strings.Join(parts, " and ")
+}
+
+// ShowValues returns the sorted values of a path. It masks them if the path ends in the name of a secret, because the
+// sender of a webhook may prove itself by a token in the body.
+func (c Condition) ShowValues(path string) []string {
+	isAnyValue := slices.Equal(c[path], []string{"*"})
+	if secret.IsName(path) && !isAnyValue {
+		return []string{secret.Mask}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(c[path])))
 }
 
 // Covers reports whether every body that meets other also meets c, as [Matcher.Matches] decides it.

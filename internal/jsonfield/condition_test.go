@@ -97,3 +97,17 @@ func TestCovers(t *testing.T) {
 		}
 	}
 }
+
+// Groups of upstreams are told apart by the ID, so two customers' tokens must not look alike to it.
+func TestSecretValuesAreHiddenButToldApart(t *testing.T) {
+	t.Parallel()
+	ann := Condition{"auth.token": {"anns-secret"}, "model": {"b", "a"}}
+	bob := Condition{"auth.token": {"bobs-secret"}, "model": {"b", "a"}}
+
+	if got, want := ann.String(), "auth.token is *** and model is a or b"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if ann.ID() == bob.ID() {
+		t.Errorf("both have the ID %s, want different ones", ann.ID())
+	}
+}

@@ -2,7 +2,6 @@ package config
 
 import (
 	"cmp"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"reflect"
@@ -281,8 +280,7 @@ func (l *RateLimit) idSuffix() string {
 	// The condition tells apart limits that are otherwise alike. Quotas need names for that, because their counts must
 	// survive an edit of the condition.
 	if l.IsConditional() && l.Quota == 0 {
-		sum := sha256.Sum256([]byte(l.IfJSON.String()))
-		suffix += fmt.Sprintf("/if-%x", sum[:4])
+		suffix += "/if-" + l.IfJSON.ID()[:8]
 	}
 	return suffix
 }

@@ -150,7 +150,7 @@ func (e *Explainer) accessRules(route *routes.Route) (rules []string) {
 			add(true, "require.claims."+name, strings.Join(cfg.Require.Claims[name], " or "))
 		}
 		for _, path := range cfg.Require.JSON.Paths() {
-			add(true, "require.json."+path, strings.Join(cfg.Require.JSON[path], " or "))
+			add(true, "require.json."+path, strings.Join(cfg.Require.JSON.ShowValues(path), " or "))
 		}
 	}
 	if route.Access.AuthService != nil {

@@ -78,7 +78,7 @@ func (r *Route) CheckJSON(values jsonfield.Values) error {
 		cause = "the body lacks the field"
 	}
 	return problem.JSONDenied.Because("%s; %s is %s",
-		cause, r.Setting("require.json."+path), abbreviate(r.Config.Require.JSON[path]))
+		cause, r.Setting("require.json."+path), abbreviate(r.Config.Require.JSON.ShowValues(path)))
 }
 
 // ExplainJSON returns the error for a request from which the route cannot read its JSON fields.

@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/jsonfield"
-	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
@@ -42,7 +41,7 @@ func (c *Compiler) compileGroups(r *Route, stableID string) {
 
 		id := stableID
 		if group.Condition != "" {
-			group.CacheKey = secret.Hash(group.Condition)
+			group.CacheKey = upstreams.IfJSON.ID()
 			id += " " + group.CacheKey
 		}
 		group.Upstream = c.options.Backends.Forwarder(id, upstreams.Config, r.Config.Hosts...)
