@@ -80,3 +80,22 @@ x-permits: &permits {key_by: user, concurrency: 4}
 		}
 	}
 }
+
+// The cost bounds the estimate for a response without usage. With a default of 1, such responses would be almost free.
+func TestDefaultCostWithLLMTokens(t *testing.T) {
+	t.Parallel()
+	tests := map[string]int{
+		`quota: 100000, per: month`:          1000,
+		`quota: unlimited, per: month`:       1000,
+		`rate: 20000, per: minute`:           200,
+		`quota: 50, per: day`:                1,
+		`quota: 100000, per: month, cost: 7`: 7,
+	}
+	for keys, want := range tests {
+		cfg := mustParse(t, routeWith(`rate_limit: {cost_from: llm_tokens, `+keys+`}`))
+
+		if got := cfg.Routes[0].RateLimits[0].Tokens(); got != want {
+			t.Errorf("%s: got the cost %d, want %d", keys, got, want)
+		}
+	}
+}

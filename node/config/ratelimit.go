@@ -50,7 +50,7 @@ type RateLimit struct {
 	// Burst is the capacity of the token bucket. If it is 0, the capacity equals RPS or Rate.
 	Burst int `yaml:"burst" is:"automatic placeholder"`
 
-	// Cost is the number of tokens that each request takes. The default is 1.
+	// Cost is the number of tokens that each request takes. For the default, see [RateLimit.Tokens].
 	Cost int `yaml:"cost" is:"automatic"`
 	// CostFrom says where to read the real cost of a request from its response: llm_tokens, json:PATH, header:NAME,
 	// bytes or ms. Until the response arrives, Cost tokens are reserved as an estimate. With status:401,403, only
@@ -201,7 +201,16 @@ func (l *RateLimit) isUnlimitedForAll() bool {
 func (l *RateLimit) canReject() bool { return !l.Shadow && !l.isUnlimitedForAll() }
 
 // Tokens returns the cost of a request.
-func (l *RateLimit) Tokens() int { return max(l.Cost, 1) }
+func (l *RateLimit) Tokens() int {
+	if l.Cost != 0 || l.CostFrom != LLMTokens {
+		return max(l.Cost, 1)
+	}
+
+	// A response without usage is estimated at up to 100 times the cost, so a cost of 1 would make it almost free. A
+	// large one would leave much of a small budget unusable.
+	const usualPrompt = 1000
+	return min(max(l.Limit("").Capacity/100, 1), usualPrompt)
+}
 
 // Counted returns what the limit counts: "requests", "failed requests" or "tokens".
 func (l *RateLimit) Counted() string {
@@ -424,8 +433,6 @@ func (l *RateLimit) validateCost() error {
 	isRate := l.Quota == 0 && l.Concurrency == 0
 	countsFailures := l.FailureCodes() != nil
 	return errors.Join(
-		check.If(l.CostFrom == LLMTokens && l.Cost == 0, "cost", "must be set with llm_tokens, such as 2000, because "+
-			"it bounds the estimate for a response without usage, got none"),
 		check.If(!valid, "cost_from", "must be one of llm_tokens, json:PATH such as json:usage.total_tokens or "+
 			"json:in+out|total, header:NAME, bytes, ms, status:CODES such as status:401,403, got %q", l.CostFrom),
 		check.If(l.BlockS < 0 || l.BlockS > maxBlockS, "block_s", "must be from 0 to %d, got %d", maxBlockS, l.BlockS),
