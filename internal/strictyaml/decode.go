@@ -355,7 +355,8 @@ func (d *decoder) expandElement(n *yaml.Node, typ reflect.Type) []*yaml.Node {
 	if err == nil && text == "" {
 		return nil
 	}
-	if err != nil || !isVariable(n.Value) || isSecret(typ) || d.key.Is("commas") {
+	canHaveCommas := isSecret(typ) || secret.IsName(d.key.Name) || d.key.Is("commas")
+	if err != nil || !isVariable(n.Value) || canHaveCommas {
 		return []*yaml.Node{n}
 	}
 

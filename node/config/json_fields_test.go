@@ -271,3 +271,14 @@ func TestWarningsAboutJSONLimits(t *testing.T) {
 		})
 	}
 }
+
+// If a secret were split, each of its parts would pass.
+func TestVariableListsValuesUnlessTheFieldIsSecret(t *testing.T) {
+	t.Parallel()
+	cfg := mustParse(t, routeWith(`require: {json: {model: "${LIST}", auth.token: "${LIST}"}}`), "LIST", "a,b")
+
+	want := jsonfield.Condition{"model": {"a", "b"}, "auth.token": {"a,b"}}
+	if got := cfg.Routes[0].Require.JSON; !reflect.DeepEqual(got, want) {
+		t.Errorf("got %#v, want %#v", got, want)
+	}
+}
