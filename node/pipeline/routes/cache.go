@@ -101,10 +101,7 @@ func (s *Snapshot) KeepResponsesOf(previous *Snapshot) {
 // the cache key. With api_key_auth.forward, they include the API key in the query. It is removed from the URL before
 // the cache sees it, and Vary can only name headers, so nothing else would keep the responses for different keys apart.
 func (r *Route) forwardedValues(keyAuth auth.KeyAuth) []reqvalue.Name {
-	names := slices.Clone(reqvalue.Compile(r.Config.Rewrite, reqvalue.InURLPart).Names())
-	for _, group := range r.Groups {
-		names = append(names, group.Upstream.Values...)
-	}
+	names := slices.Concat(r.Upstream.Values, reqvalue.Compile(r.Config.Rewrite, reqvalue.InURLPart).Names())
 	if keyAuth.Forward && keyAuth.Query != "" {
 		names = append(names, reqvalue.Name{Kind: reqvalue.Query, Field: keyAuth.Query})
 	}

@@ -10,6 +10,9 @@ import (
 )
 
 // Group is a set of upstreams that can serve the same requests. A route has one, unless its upstreams have if_json.
+//
+// Only a request with a body can meet a condition, and such a request bypasses the cache. So all stored responses of a
+// route come from the group without a condition.
 type Group struct {
 	Upstream *proxy.Forwarder // is nil if the gateway responds itself
 
@@ -19,9 +22,6 @@ type Group struct {
 
 	// Condition describes if_json, as in "model is large-*". It is empty for the group that gets the remaining requests.
 	Condition string
-
-	// CacheKey keeps the stored responses of the groups of one route apart. It is empty if Condition is.
-	CacheKey string
 
 	matcher jsonfield.Matcher
 }
@@ -41,8 +41,7 @@ func (c *Compiler) compileGroups(r *Route, stableID string) {
 
 		id := stableID
 		if group.Condition != "" {
-			group.CacheKey = upstreams.IfJSON.ID()
-			id += " " + group.CacheKey
+			id += " " + upstreams.IfJSON.ID()
 		}
 		group.Upstream = c.options.Backends.Forwarder(id, upstreams.Config, r.Config.Hosts...)
 
