@@ -41,7 +41,7 @@ routes:
   - {path: "/users/*", upstream: "http://127.0.0.1:1", auth_required: true}
   - path: "/hook"
     max_body_bytes: 8192
-    require: {json: {token: "${HOOK_TOKEN}"}}
+    require: {json: {token: ["${HOOK_TOKEN}", ` + planted + `-older-hook]}}
     upstreams: [{url: "http://127.0.0.1:1", if_json: {token: "${HOOK_TOKEN}"}}]
     rate_limit: {key_by: "json:password", rate: 1, per: hour, if_json: {token: "${HOOK_TOKEN}"}}
 `

@@ -49,6 +49,12 @@ func (c UpstreamConfig) Groups() (groups []Group) {
 	return groups
 }
 
+// RefusesOtherBodies reports whether all upstreams have if_json, so that a request must meet one of the conditions.
+func (c UpstreamConfig) RefusesOtherBodies() bool {
+	takesTheRest := func(w WeightedURL) bool { return len(w.IfJSON) == 0 }
+	return len(c.Upstreams) > 0 && !slices.ContainsFunc(c.Upstreams, takesTheRest)
+}
+
 // checkGroups checks each group of upstreams, and that the earlier groups leave it some requests.
 func (c UpstreamConfig) checkGroups() error {
 	var errs []error

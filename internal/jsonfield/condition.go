@@ -15,7 +15,8 @@ import (
 )
 
 // Condition maps paths to their accepted values, as it is written in if_json and require.json. A body meets it if each
-// path has one of its values. A * in a value stands for any text. The empty Condition is always met.
+// path has one of its values. A * in a value stands for any text, and the value "" for a missing field. The empty
+// Condition is always met.
 type Condition map[string][]string
 
 // Validate returns all errors of a condition under the given key. Each is a [check.FieldError].
@@ -26,15 +27,20 @@ func (c Condition) Validate(key string) error {
 
 	var errs []error
 	for _, path := range c.Paths() {
-		isBlank := func(value string) bool { return Fold(value) == "" }
+		isBlank := func(value string) bool { return value != "" && Fold(value) == "" }
+		isMiscased := func(value string) bool { return !isBoolean(value) && isBoolean(strings.ToLower(value)) }
 		errs = append(errs,
 			check.Section(key+"."+path, CheckPath(path)),
 			check.If(len(c[path]) == 0 || slices.ContainsFunc(c[path], isBlank), key+"."+path,
-				`must have one or more values that are not empty, or "*" for any, got %q`, c.ShowValues(path)),
+				`must have one or more values that are not blank, or "*" for any, got %q`, c.ShowValues(path)),
+			check.If(slices.ContainsFunc(c[path], isMiscased), key+"."+path,
+				"must have true and false in lower case, as JSON does, got %q", c.ShowValues(path)),
 		)
 	}
 	return errors.Join(errs...)
 }
+
+func isBoolean(value string) bool { return value == "true" || value == "false" }
 
 // Paths returns the sorted paths of the condition.
 func (c Condition) Paths() []string { return slices.Sorted(maps.Keys(c)) }
@@ -64,7 +70,12 @@ func (c Condition) ShowValues(path string) []string {
 	if secret.IsName(path) && !isAnyValue {
 		return []string{secret.Mask}
 	}
-	return slices.Compact(slices.Sorted(slices.Values(c[path])))
+
+	values := slices.Compact(slices.Sorted(slices.Values(c[path])))
+	if len(values) > 0 && values[0] == "" {
+		values = append(values[1:], "missing")
+	}
+	return values
 }
 
 // Covers reports whether every body that meets other also meets c, as [Matcher.Matches] decides it.
@@ -105,9 +116,6 @@ type fieldMatcher struct {
 func (m Matcher) Matches(values Values) bool {
 	for _, field := range m {
 		value := values.Get(field.path)
-		if value.Text == "" {
-			return false
-		}
 
 		// Folding can join characters across a *. The exact test ensures that if_json still matches every value that
 		// the same pattern in require.json admits.
@@ -121,8 +129,7 @@ func (m Matcher) Matches(values Values) bool {
 // FindMismatch returns the first path that lacks one of its values in exactly that spelling, or "" if there is none.
 func (m Matcher) FindMismatch(values Values) (path string) {
 	for _, field := range m {
-		text := values.Get(field.path).Text
-		if text == "" || !matchesAny(field.exact, text) {
+		if !matchesAny(field.exact, values.Get(field.path).Text) {
 			return field.path
 		}
 	}
@@ -153,6 +160,9 @@ func matchesAny(patterns []pattern, value string) bool {
 func (p pattern) matches(value string) bool {
 	if len(p) == 1 {
 		return value == p[0]
+	}
+	if value == "" {
+		return false // no wildcard stands for a missing field
 	}
 
 	rest, isFound := strings.CutPrefix(value, p[0])

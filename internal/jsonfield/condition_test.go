@@ -50,6 +50,8 @@ func TestPatterns(t *testing.T) {
 		{pattern: "ab*ba", value: "aba"},
 		{pattern: "a＊", value: "ab"},
 		{pattern: "*", value: ""},
+		{pattern: "", value: "", wantExact: true, wantFolded: true},
+		{pattern: "", value: "a"},
 		{pattern: "*", value: " ", wantExact: true, wantFolded: true},
 		{pattern: "か*", value: "か\u3099", wantExact: true, wantFolded: true},
 	}
@@ -85,6 +87,7 @@ func TestCovers(t *testing.T) {
 	}{
 		{nil, Condition{"model": {"a"}}, true},
 		{Condition{"model": {"*"}}, nil, false},
+		{Condition{"model": {"*"}}, Condition{"model": {""}}, false},
 		{Condition{"model": {"a*"}}, Condition{"model": {"AB", "ab*"}}, true},
 		{Condition{"model": {"a*"}}, Condition{"model": {"ab", "*a"}}, false},
 		{Condition{"model": {"ab"}}, Condition{"model": {"a*"}}, false},

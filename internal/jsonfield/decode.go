@@ -141,6 +141,11 @@ func (d *decoder) readName(object *field) (int, error) {
 		return 0, fmt.Errorf("a name beside %s has a control character", object.children[0].path)
 	}
 
+	// In JavaScript, a copy of the object can inherit the field from this member.
+	if string(name) == "__proto__" {
+		return 0, fmt.Errorf("a name beside %s is __proto__", object.children[0].path)
+	}
+
 	i := object.indexOf(loose)
 	if i >= 0 && string(name) != object.children[i].name {
 		return 0, fmt.Errorf("the body has %s in another spelling, which some parsers accept", object.children[i].path)

@@ -31,7 +31,7 @@ func withNames(count int) string {
 
 func TestReadFindsValues(t *testing.T) {
 	t.Parallel()
-	reader := mustReader(t, []Condition{{"stream": {"true"}}}, "model", "params.name")
+	reader := mustReader(t, []Condition{{"stream": {"true", ""}}}, "model", "params.name")
 
 	tests := []struct{ name, body, path, want string }{
 		{"a string", `{"model": "Large-1"}`, "model", "Large-1"},
@@ -88,6 +88,7 @@ func TestReadRefusesAmbiguousBodies(t *testing.T) {
 		{"many underscores", `{"mo` + strings.Repeat("_", 500) + `del": "b"}`, "model in another spelling"},
 		{"an invalid byte in the name", "{\"mo\xffdel\": \"b\"}", "model in another spelling"},
 		{"a NUL in a name", `{"model\u0000x": "b"}`, "control character"},
+		{"a prototype", `{"params": {"__proto__": {"name": "b"}}}`, "is __proto__"},
 		{"too many names", withNames(1001), "more than 1000 names"},
 		{"too deep", nested(129), "more than 128 levels"},
 		{"a list", `{"model": ["a"]}`, "model must be a string or an integer"},

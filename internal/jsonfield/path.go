@@ -27,11 +27,18 @@ func CheckPath(path string) error {
 		return fmt.Errorf("must be a path of at most %d bytes, got %d", maxPathBytes, len(path))
 	}
 
+	if strings.HasPrefix(path, "json:") {
+		return fmt.Errorf("must be a path without the prefix json:, got %q", path)
+	}
+
 	for name := range strings.SplitSeq(path, ".") {
-		isIndex := strings.TrimFunc(name, unicode.IsDigit) == ""
-		if isIndex || !validName.MatchString(name) {
-			return fmt.Errorf("must be the path of a JSON field, such as model or params.name, "+
-				"and cannot lead into an array, got %q", path)
+		isIndex := name != "" && strings.TrimFunc(name, unicode.IsDigit) == ""
+		if isIndex || strings.Contains(name, "[") {
+			return fmt.Errorf("must be the path of a JSON field that is in no array, got %q", path)
+		}
+		if !validName.MatchString(name) {
+			return fmt.Errorf("must be the path of a JSON field, with only its names and dots between them, "+
+				"such as model or params.name, got %q", path)
 		}
 	}
 	return nil

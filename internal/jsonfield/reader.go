@@ -49,13 +49,13 @@ func NewReader(conditions []Condition, paths ...string) (*Reader, error) {
 	}
 
 	r := &Reader{}
-	isNoBoolean := func(value string) bool { return value != "true" && value != "false" }
+	isText := func(value string) bool { return value != "" && !isBoolean(value) }
 	for _, path := range slices.Sorted(maps.Keys(accepted)) { // a path comes before those that continue it
 		end, err := r.root.add(path)
 		if err != nil {
 			return nil, err
 		}
-		end.isBoolean = len(accepted[path]) > 0 && !slices.ContainsFunc(accepted[path], isNoBoolean)
+		end.isBoolean = slices.ContainsFunc(accepted[path], isBoolean) && !slices.ContainsFunc(accepted[path], isText)
 
 		first, _, isNested := strings.Cut(path, ".")
 		r.parameters = append(r.parameters, path)

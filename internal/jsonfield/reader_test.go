@@ -11,7 +11,8 @@ func TestCheckPath(t *testing.T) {
 		}
 	}
 
-	for _, path := range []string{"", "a.", ".a", "$.model", "/model", "a.0.b", "a[0]", "a.*", "a b", "a+b", "_"} {
+	invalid := []string{"", "a.", ".a", "$.model", "/model", "json:model", "a.0.b", "a[0]", "a.*", "a b", "a+b", "_"}
+	for _, path := range invalid {
 		if CheckPath(path) == nil {
 			t.Errorf("%q is accepted, want an error", path)
 		}

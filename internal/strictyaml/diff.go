@@ -198,6 +198,10 @@ func (d *Document) format(key Key, v reflect.Value) (exact, shown string) {
 		if isSecret(v.Type()) {
 			return v.String(), fmt.Sprint(v)
 		}
+		isLiteral := d.written[v.String()] == "" && v.String() != "*"
+		if key.Is("pattern") && secret.IsName(key.Name) && isLiteral {
+			return v.String(), secret.Mask // a condition such as {token: abc}
+		}
 		return v.String(), d.AsWritten(v.String())
 	case reflect.Struct:
 		deferred, _ := reflect.TypeAssert[Deferred](v)

@@ -148,10 +148,11 @@ func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field)
 	// A route that allows anonymous requests must not inherit keys that would make it invalid: scopes and claims need
 	// auth_required, and issuers needs auth_required or auth_optional.
 	allowsAnonymous := (isSet("auth_required") && !r.AuthRequired) || r.AuthOptional
-	if ofBody := c.Defaults.Require.OfBody(); allowsAnonymous && len(ofBody) > 0 {
-		defaults["require"] = reflect.ValueOf(&Require{JSON: ofBody})
-	} else if allowsAnonymous {
-		skipped = append(skipped, "require")
+	if allowsAnonymous {
+		delete(defaults, "require")
+		if ofBody := c.Defaults.Require.OfBody(); len(ofBody) > 0 {
+			defaults["require"] = reflect.ValueOf(&Require{JSON: ofBody})
+		}
 	}
 	inheritsRequired := c.Defaults.AuthRequired && !isSet("auth_required")
 	inheritsOptional := c.Defaults.AuthOptional && !isSet("auth_optional")

@@ -164,11 +164,19 @@ func (c *Config) openedRoutes(next *Config) []string {
 			rules := next.accessRules(after)
 			name, _ := after.Identity(next.source)
 			for _, key := range missingKeys(c.accessRules(before), rules) {
+				if key == requireJSON && demandsAllJSON(after.Require, before.Require) {
+					continue // it has only become stricter
+				}
+
 				verb := "loses"
 				if rules[key] != nil {
 					verb = "gets a different"
 				}
 				warnings = append(warnings, fmt.Sprintf("%s%s %s %s (route %s)", target, conditions, verb, key, name))
+			}
+			if before.RefusesOtherBodies() && !after.RefusesOtherBodies() {
+				warnings = append(warnings, fmt.Sprintf(
+					"%s%s no longer refuses bodies that meet no if_json (route %s)", target, conditions, name))
 			}
 			if before.Plans && !after.Plans {
 				warnings = append(warnings, fmt.Sprintf("%s%s loses plans (route %s)", target, conditions, name))

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -14,6 +15,9 @@ import (
 )
 
 // This file has the checks for the keys that read the JSON body: json:PATH in key_by, if_json and require.json.
+
+// maxPublicJSONBytes is the largest max_body_bytes that a public route with limits by JSON fields can inherit.
+const maxPublicJSONBytes = 64 << 10
 
 // JSONPaths returns the paths of the keys that are written as json:PATH.
 func (k KeyBy) JSONPaths() (paths []string) {
@@ -105,7 +109,7 @@ func (c *Config) validateJSONRoute(i int) error {
 
 	// Such a limit cannot reject a request before its body is in memory, and anybody can send one.
 	isPublic := !r.AuthRequired && r.ForwardAuth == nil
-	hasOwnMaximum := c.source.IsSet(path+".max_body_bytes") || c.source.IsSet("defaults.max_body_bytes")
+	hasOwnMaximum := c.source.IsSet(path+".max_body_bytes") || r.MaxBodyBytes <= maxPublicJSONBytes
 	errs = append(errs, check.If(hasJSONLimit && isPublic && !hasOwnMaximum, path+".max_body_bytes",
 		"must be written on a route without a login whose limits use JSON fields, because strangers could fill "+
 			"server.max_buffered_bytes with bodies of %d bytes, got none; for a login form, write 8192",
@@ -118,10 +122,15 @@ func (c *Config) validateJSONRoute(i int) error {
 // With if_json, the two can be a price list, of which a request pays the highest cost that applies.
 func (l *RateLimit) validateRepeated(earlier limitAt) error {
 	other := earlier.config
-	isPriceList := l.Name != "" && (l.IsConditional() || other.IsConditional())
-	if !isPriceList {
+	switch {
+	case !l.IsConditional() && !other.IsConditional():
 		return check.Errorf("key_by",
 			"must differ from the other limits here, or its per or name must, got %q again", l.KeyBy.String())
+	case l.Name == "":
+		return check.Errorf("name", "must tell this limit apart from %s, which has the same key_by and per, got none",
+			earlier.path)
+	case !reflect.DeepEqual(l.Limit(""), other.Limit("")):
+		return nil // [Config.validateLimitNames] reports the real mistake
 	}
 
 	hides := func(a, b *RateLimit) bool {
@@ -138,6 +147,42 @@ func (l *RateLimit) validateRepeated(earlier limitAt) error {
 			other.Tokens(), earlier.path, l.Tokens(), rule)
 	}
 	return nil
+}
+
+// unreachableValueWarnings warns of values in if_json that the route's require.json does not admit. Such a value is
+// probably misspelled, so that the requests for which it was meant avoid a limit, or reach another upstream.
+func (c *Config) unreachableValueWarnings() (warnings []string) {
+	for i := range c.Routes {
+		r := &c.Routes[i]
+
+		warnOf := func(key string, condition jsonfield.Condition) {
+			if !c.source.IsSet(key) {
+				return // a default need not suit each route
+			}
+
+			for _, path := range condition.Paths() {
+				required := jsonfield.Condition{path: r.Require.OfBody()[path]}
+				isUnreachable := func(value string) bool {
+					return !strings.Contains(value, "*") && !required.Covers(jsonfield.Condition{path: {value}})
+				}
+
+				unreachable := slices.IndexFunc(condition[path], isUnreachable)
+				if len(required[path]) > 0 && unreachable >= 0 {
+					warnings = append(warnings, fmt.Sprintf("%s.if_json: no request gets here in which %s, because "+
+						"require.json says that %s. Check the spelling.",
+						key, jsonfield.Condition{path: {condition[path][unreachable]}}, required))
+				}
+			}
+		}
+
+		for _, l := range c.routeLimits(i) {
+			warnOf(l.path, l.config.IfJSON)
+		}
+		for j, upstream := range r.Upstreams {
+			warnOf(fmt.Sprintf("routes[%d].upstreams[%d]", i, j), upstream.IfJSON)
+		}
+	}
+	return warnings
 }
 
 // jsonKeyWarnings warns of limits by a JSON field on routes where nothing bounds how many values a caller can invent.

@@ -15,13 +15,16 @@ func TestJSONKeysOfARoute(t *testing.T) {
 	tests := []struct{ name, keys, wantErr string }{
 		{"a key", `rate_limit: {key_by: [user, "json:params.name"], rps: 1}`, valid},
 		{"no path", `rate_limit: {key_by: "json:", rps: 1}`, "key_by: must be the path of a JSON field"},
-		{"an array", `rate_limit: {key_by: "json:messages[0].role", rps: 1}`, "cannot lead into an array"},
+		{"an array", `rate_limit: {key_by: "json:messages[0].role", rps: 1}`, "that is in no array"},
 		{"a path in a condition", `require: {json: {$.model: a}}`, "must be the path of a JSON field"},
 		{"no field", `rate_limit: {rps: 1, if_json: {}}`, "if_json: must name a field"},
 		{"no values", `rate_limit: {rps: 1, if_json: {model: []}}`, "if_json.model: must have one or more values"},
 		{"a blank value", `require: {json: {model: [a, " "]}}`, "require.json.model: must have one or more values"},
 		{"an empty variable", `require: {json: {model: "${EMPTY}*"}}`, "require.json.model"},
 		{"numbers and booleans", `require: {json: {n: [1, 2], stream: false}}`, valid},
+		{"a boolean of Python", `require: {json: {stream: False}}`, "must have true and false in lower case"},
+		{"a field that may be missing", `require: {json: {model: [a, ""]}}`, valid},
+		{"the prefix of key_by", `require: {json: {"json:model": a}}`, "must be a path without the prefix"},
 		{"two spellings", `require: {json: {user_id: a, userId: b}}`, "must spell a JSON field in one way"},
 		{"a value and an object", `require: {json: {a: x, a.b: y}}`, "both as a value and as an object"},
 		{"streamed requests", `require: {json: {a: x}}, stream_requests: true`, "stream_requests: must be false"},
@@ -41,7 +44,12 @@ func TestJSONKeysOfARoute(t *testing.T) {
 		{
 			"quotas that differ by a condition",
 			`rate_limit: [{quota: 9, per: day}, {quota: 1, per: day, if_json: {model: a}}]`,
-			"its per or name must",
+			"rate_limit[1].name: must tell this limit apart",
+		},
+		{
+			"one name for different numbers",
+			`rate_limit: [{name: c, rps: 9}, {name: c, rps: 2, if_json: {model: a}}]`,
+			"must not be shared with a limit that has different settings",
 		},
 		{
 			"a price list",
@@ -128,6 +136,11 @@ func TestJSONKeysInAFile(t *testing.T) {
 			"routes[0].max_body_bytes: must be written",
 		},
 		{"a public route with a size", routeWith(`max_body_bytes: 8192, rate_limit: {key_by: "json:a", rps: 1}`), valid},
+		{
+			"a large size from the defaults",
+			"defaults: {max_body_bytes: 65537}\n" + routeWith(`rate_limit: {key_by: "json:email", rps: 1}`),
+			"max_body_bytes: must be written",
+		},
 		{"require.json needs no login", routeWith(`require: {json: {model: a}}`), valid},
 		{"a scope beside it does", routeWith(`require: {scope: s, json: {model: a}}`), "require: needs auth_required"},
 		{
@@ -152,7 +165,7 @@ defaults: {upstream: "http://a", auth_required: true}
 routes:
   - {path: "/v1/*", require: {scope: s, json: {model: a}}}
   - {path: "/v1/files", require: {scope: s}}`,
-			wantErr: "require: {json: {}, ...}",
+			wantErr: "require: {json: {}, the other keys",
 		},
 		{
 			name: "a narrower route keeps only the scope",
@@ -169,7 +182,7 @@ defaults: {upstream: "http://a", auth_required: true}
 routes:
   - {path: "/v1/*", require: {scope: s}}
   - {path: "/v1/chat", require: {json: {model: a}}}`,
-			wantErr: `require: {scope: "", json: ...}`,
+			wantErr: `require: {scope: "", json: as it is}`,
 		},
 		{
 			name: "a narrower route keeps only require.json",
@@ -255,6 +268,11 @@ func TestWarningsAboutJSONLimits(t *testing.T) {
 		{"a closed list of values", `require: {json: {model: [a, b]}}, rate_limit: ` + byModel, noWarning},
 		{"a wildcard", `require: {json: {model: [a, "b*"]}}, rate_limit: ` + byModel, invented},
 		{
+			"a misspelled value",
+			`require: {json: {model: [a, "b*"]}}, rate_limit: {rps: 1, if_json: {model: [A, bb, "c*", d]}}`,
+			"rate_limit.if_json: no request gets here in which model is d",
+		},
+		{
 			"a conditional concurrency limit",
 			`rate_limit: [{rps: 9, cost_from: bytes}, {concurrency: 4, if_json: {a: b}}]`,
 			parallel,
@@ -280,5 +298,30 @@ func TestVariableListsValuesUnlessTheFieldIsSecret(t *testing.T) {
 	want := jsonfield.Condition{"model": {"a", "b"}, "auth.token": {"a,b"}}
 	if got := cfg.Routes[0].Require.JSON; !reflect.DeepEqual(got, want) {
 		t.Errorf("got %#v, want %#v", got, want)
+	}
+}
+
+func TestDiffOfJSONKeys(t *testing.T) {
+	t.Parallel()
+	const (
+		onlyA   = `upstreams: [{url: "http://a", if_json: {model: a}}]`
+		anyBody = `upstream: "http://a"`
+	)
+
+	tests := []struct{ name, before, after, want string }{
+		{"an upstream takes the rest", onlyA, anyBody, "no longer refuses bodies that meet no if_json"},
+		{"an upstream gets a condition", anyBody, onlyA, ""},
+		{"fewer values", anyBody + `, require: {json: {m: [a, b]}}`, anyBody + `, require: {json: {m: b}}`, ""},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			before := mustParse(t, `routes: [{path: /a, `+test.before+`}]`)
+			after := mustParse(t, `routes: [{path: /a, `+test.after+`}]`)
+
+			got := strings.Join(before.Diff(after).OpensAccess, "\n")
+			if !strings.Contains(got, test.want) || (test.want == "" && got != "") {
+				t.Errorf("got the warnings %q, want %q", got, test.want)
+			}
+		})
 	}
 }

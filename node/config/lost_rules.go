@@ -325,9 +325,9 @@ func (f *lossFinder) waiver(j int, lost []string) string {
 	// The section require has two rules. A route that needs one of them cannot switch it off as a whole.
 	losesUser := slices.Contains(lost, "require")
 	if losesUser && len(r.Require.OfBody()) > 0 {
-		values["require"] = `{scope: "", json: ...}`
+		values["require"] = `{scope: "", json: as it is}`
 	} else if !losesUser && r.Require.OfUser() != nil {
-		values["require"] = "{json: {}, ...}"
+		values["require"] = "{json: {}, the other keys as they are}"
 	}
 	if slices.Contains(lost, requireJSON) {
 		lost = union(without(lost, []string{requireJSON}), []string{"require"})

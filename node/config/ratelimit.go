@@ -432,7 +432,10 @@ func (l *RateLimit) validateCost() error {
 
 	isRate := l.Quota == 0 && l.Concurrency == 0
 	countsFailures := l.FailureCodes() != nil
+	hasOtherNumbers := len(l.ByPlan) > 0 || l.NumberFrom != ""
 	return errors.Join(
+		check.If(l.CostFrom == LLMTokens && l.Cost == 0 && hasOtherNumbers, "cost", "must be set with llm_tokens "+
+			"and by_plan or number_from, such as 1000, because no default suits all their numbers, got none"),
 		check.If(!valid, "cost_from", "must be one of llm_tokens, json:PATH such as json:usage.total_tokens or "+
 			"json:in+out|total, header:NAME, bytes, ms, status:CODES such as status:401,403, got %q", l.CostFrom),
 		check.If(l.BlockS < 0 || l.BlockS > maxBlockS, "block_s", "must be from 0 to %d, got %d", maxBlockS, l.BlockS),

@@ -23,12 +23,12 @@ func (req *request) applyJSONFields() error {
 		return err
 	}
 	if err := req.route.CheckJSON(req.json); err != nil {
-		return err
+		return req.explainPreflight(err, "body")
 	}
 
 	group, err := req.route.SelectGroup(req.json)
 	if err != nil {
-		return err
+		return req.explainPreflight(err, "body")
 	}
 	req.group = group
 	if req.dryRun != nil {

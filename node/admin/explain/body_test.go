@@ -8,7 +8,7 @@ import (
 )
 
 const jsonRoutes = `
-defaults: {max_body_bytes: 100000}
+defaults: {max_body_bytes: 60000}
 routes:
   - path: /chat
     require: {json: {model: [small, "large-*"]}}

@@ -119,12 +119,11 @@ type Group struct {
 
 // groupsOf lists the groups of the request's route in the order in which they are tried, if an upstream has if_json.
 func groupsOf(run *pipeline.DryRun) (groups []Group) {
-	all := run.Route.Groups
-	if len(all) == 1 && all[0].Condition == "" {
+	if !run.Route.HasConditionalUpstreams() {
 		return nil
 	}
 
-	for _, group := range all {
+	for _, group := range run.Route.Groups {
 		groups = append(groups, Group{IfJSON: group.Condition, IsSelected: group == run.Group})
 	}
 	return groups

@@ -15,15 +15,15 @@ type UpstreamGroup struct {
 
 // setUpstreams sets the route's groups, and the upstreams of all groups together. Each upstream is listed once, even if
 // several groups have it.
-func (r *Route) setUpstreams(groups []*routes.Group) {
+func (r *Route) setUpstreams(route *routes.Route) {
 	var backups []string
-	for _, compiled := range groups {
+	for _, compiled := range route.Groups {
 		group := UpstreamGroup{IfJSON: compiled.Condition}
 		group.Upstreams, group.Backups = compiled.Upstream.Names()
 
 		r.Upstreams = appendMissing(r.Upstreams, group.Upstreams)
 		backups = appendMissing(backups, group.Backups)
-		if len(groups) > 1 || group.IfJSON != "" {
+		if route.HasConditionalUpstreams() {
 			r.Groups = append(r.Groups, group)
 		}
 	}

@@ -169,7 +169,7 @@ func newRoute(compiled *routes.Route, cfg *config.Route, usage routeUsage) Route
 		Paths:     cfg.Path,
 		Hosts:     cfg.Hosts,
 	}
-	route.setUpstreams(compiled.Groups)
+	route.setUpstreams(compiled)
 
 	failsOnPurpose := cfg.Respond != nil && cfg.Respond.Status >= http.StatusBadRequest
 	if !failsOnPurpose {

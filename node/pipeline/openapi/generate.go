@@ -187,7 +187,8 @@ func mayReturn(route *config.Route, status int) bool {
 	case 403:
 		checksAddress := len(route.Allow) > 0 || len(route.Deny) > 0
 		checksIdentity := route.Require.OfUser() != nil || len(route.Issuers) > 0 || len(route.IdentityInRewrite()) > 0
-		return checksAddress || checksIdentity || restrictsJSON(route)
+		checksBody := len(route.Require.OfBody()) > 0 || route.RefusesOtherBodies()
+		return checksAddress || checksIdentity || checksBody
 	case 415:
 		return readsJSON(route)
 	case 505: // for unknown HTTP versions, which the document cannot describe
@@ -201,12 +202,6 @@ func readsJSON(route *config.Route) bool {
 	hasLimit := slices.ContainsFunc(route.RateLimits, func(l config.RateLimit) bool { return l.ReadsJSON() })
 	hasGroup := len(route.Groups()[0].IfJSON) > 0 // the groups with a condition come first
 	return hasLimit || hasGroup || len(route.Require.OfBody()) > 0
-}
-
-// restrictsJSON reports whether the route refuses some values: it has require.json, or if_json on all upstreams.
-func restrictsJSON(route *config.Route) bool {
-	groups := route.Groups()
-	return len(route.Require.OfBody()) > 0 || len(groups[len(groups)-1].IfJSON) > 0
 }
 
 // describeBody describes the request body. It returns nil for methods that usually have none.
@@ -240,11 +235,18 @@ func describeBody(route *config.Route, method string) *requestBody {
 func describeLimits(route *config.Route) string {
 	var sentences []string
 	for _, limit := range route.RateLimits {
+		// The document is public, so it names neither the values in a condition nor plans.
+		paths := limit.IfJSON.Paths()
+		limit.IfJSON = nil
+
 		sentence := "At most " + limit.String()
-		if len(limit.ByPlan) > 0 {
-			sentence += ", unless your plan has another number" // the document is public, so it names no plans
+		if len(paths) > 0 {
+			sentence += ", for some values of " + strings.Join(paths, " and ")
 		}
-		if limit.IsConditional() && limit.Tokens() > 1 {
+		if len(limit.ByPlan) > 0 {
+			sentence += ", unless your plan has another number"
+		}
+		if len(paths) > 0 && limit.Tokens() > 1 {
 			sentence += fmt.Sprintf("; such a request counts as %d", limit.Tokens())
 		}
 		sentences = append(sentences, sentence+".")

@@ -1,6 +1,7 @@
 package routes
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -11,8 +12,7 @@ import (
 
 // Group is a set of upstreams that can serve the same requests. A route has one, unless its upstreams have if_json.
 //
-// Only a request with a body can meet a condition, and such a request bypasses the cache. So all stored responses of a
-// route come from the group without a condition.
+// A request with a body bypasses the cache, and all others select the same group. So the cache never mixes groups.
 type Group struct {
 	Upstream *proxy.Forwarder // is nil if the gateway responds itself
 
@@ -52,7 +52,9 @@ func (c *Compiler) compileGroups(r *Route, stableID string) {
 		r.Groups = append(r.Groups, group)
 	}
 
-	r.Group = Group{Upstream: r.Groups[len(r.Groups)-1].Upstream, Bulkhead: BulkheadName(names, nil)}
+	var noBody jsonfield.Values
+	usual := cmp.Or(r.findGroup(noBody), r.Groups[0])
+	r.Group = Group{Upstream: usual.Upstream, Bulkhead: BulkheadName(names, nil)}
 }
 
 // SelectGroup returns the first group whose condition a body meets. If there is none, the error is
@@ -62,12 +64,25 @@ func (r *Route) SelectGroup(values jsonfield.Values) (*Group, error) {
 		return &r.Group, nil
 	}
 
+	group := r.findGroup(values)
+	if group == nil {
+		return nil, problem.JSONDenied.Because("the body meets the if_json of none of %s", r.Setting("upstreams"))
+	}
+	return group, nil
+}
+
+func (r *Route) findGroup(values jsonfield.Values) *Group {
 	for _, group := range r.Groups {
 		if group.matcher.Matches(values) {
-			return group, nil
+			return group
 		}
 	}
-	return nil, problem.JSONDenied.Because("the body meets the if_json of none of %s", r.Setting("upstreams"))
+	return nil
+}
+
+// HasConditionalUpstreams reports whether an upstream of the route has if_json.
+func (r *Route) HasConditionalUpstreams() bool {
+	return len(r.Groups) > 0 && r.Groups[0].Condition != ""
 }
 
 // onlyUpstream returns the value for [Snapshot.OnlyUpstream].

@@ -165,3 +165,30 @@ routes:
 
 	resp.CheckStatus(t, "the preflight", 204)
 }
+
+func TestEmptyValueAdmitsMessagesWithoutTheField(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `
+routes:
+  - {path: /mcp, upstream: "${UPSTREAM}", require: {json: {params.name: [search, fetch, ""]}}}
+`)
+
+	expectSteps(t, node, "/mcp", []step{
+		{`{"jsonrpc": "2.0", "id": 1, "method": "initialize", "params": {}}`, 200},
+		{`{"jsonrpc": "2.0", "id": 1, "result": {}}`, 200},
+		{`{"jsonrpc": "2.0", "id": 2, "method": "tools/call", "params": {"name": "search"}}`, 200},
+		{`{"jsonrpc": "2.0", "id": 3, "method": "tools/call", "params": {"name": "delete"}}`, 403},
+		{`{"jsonrpc": "2.0", "id": 4, "method": "tools/call", "params": {"name": " "}}`, 403},
+	})
+	node.Get("/mcp").CheckStatus(t, "the stream of the session", 200)
+}
+
+func TestLogSaysHowToAdmitPreflights(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", require: {json: {model: small}}}]`)
+
+	harness.Request(t, "OPTIONS", node.URL("/a"), "",
+		"Origin", "https://app.example", "Access-Control-Request-Method", "POST").CheckProblem(t, 403, "json-denied")
+
+	nodetest.WaitForLog(t, node, "CORS preflights have no body; write a cors section")
+}

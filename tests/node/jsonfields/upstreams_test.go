@@ -285,3 +285,51 @@ routes:
 		testutil.Eventually(t, name+" is checked repeatedly", func() bool { return upstream.CountPath("/check") >= 2 })
 	}
 }
+
+// A provider limits each model apart, so its 429 for one says nothing about the other.
+func TestRateLimitOfAnUpstreamMovesOnlyItsGroupToTheBackup(t *testing.T) {
+	t.Parallel()
+	node, primary := nodetest.Start(t, `
+routes:
+  - path: /a
+    request_headers: {set: {Authorization: "Bearer the-providers-key"}}
+    upstreams:
+      - {url: "${UPSTREAM}/large", if_json: {model: large}}
+      - {url: "`+harness.StartUpstream(t).URL+`", if_json: {model: large}, backup: true}
+      - {url: "${UPSTREAM}/small"}
+      - {url: "`+harness.StartUpstream(t).URL+`", backup: true}
+`)
+	primary.Handle(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/large/a" {
+			w.Header().Set("Retry-After", "60")
+			w.WriteHeader(http.StatusTooManyRequests)
+		}
+	})
+
+	expectSteps(t, node, "/a", []step{{`{"model": "large"}`, 429}, {`{"model": "large"}`, 200}})
+	expectReceived(t, primary, 1)
+
+	expectSteps(t, node, "/a", []step{{`{"model": "small"}`, 200}})
+	expectReceived(t, primary, 2)
+}
+
+func TestCacheKeysTheValuesOfTheGroupForMissingFields(t *testing.T) {
+	t.Parallel()
+	node, upstream := nodetest.Start(t, `
+routes:
+  - path: /a
+    cache: {ttl_s: 600}
+    upstreams:
+      - {url: "${UPSTREAM}/large", if_json: {model: large}}
+      - {url: "${UPSTREAM}/small", if_json: {model: [small, ""]}, request_headers: {set: {X-Team: "{header:X-Group}"}}}
+      - {url: "${UPSTREAM}"}
+`)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Header.Get("X-Team")) })
+
+	for _, team := range []string{"red", "blue", "red"} {
+		if got := node.Get("/a", "X-Group", team).Body; got != team {
+			t.Errorf("got the response for %q, want that for %q", got, team)
+		}
+	}
+	expectReceived(t, upstream, 2)
+}
