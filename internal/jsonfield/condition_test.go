@@ -1,6 +1,12 @@
 package jsonfield
 
-import "testing"
+import (
+	"testing"
+	"unicode"
+
+	"golang.org/x/text/collate"
+	"golang.org/x/text/language"
+)
 
 // The results are the keys of stored counts. If one changes, a customer's quota starts again.
 func TestFold(t *testing.T) {
@@ -18,6 +24,10 @@ func TestFold(t *testing.T) {
 		{"invisible characters", "\u200b a\u00adn\ufe0fn\u3164", "ann"},
 		{"a Cyrillic letter keeps its mark", "Й", "й"},
 		{"Japanese keeps its marks", "が", "が"},
+		{"a mark at the start", "\u0301\u0301ann", "ann"},
+		{"letters with a stroke", "Søł", "sol"},
+		{"accents that make no letter", "д\u0301\u20dd", "д"},
+		{"Hindi keeps its vowels", "कुल", "कुल"},
 		{"Korean stays composed", "한국", "한국"},
 	}
 	for _, test := range tests {
@@ -28,6 +38,22 @@ func TestFold(t *testing.T) {
 				t.Errorf("%+q: got %+q, and then %+q, want %+q", test.value, got, Fold(got), test.want)
 			}
 		})
+	}
+}
+
+// Databases compare text by the Unicode Collation Algorithm. Each character that it ignores would give an attacker any
+// number of spellings of an account, each with a bucket of its own.
+func TestFoldIgnoresWhatCollationIgnores(t *testing.T) {
+	t.Parallel()
+	collator := collate.New(language.Und, collate.Loose)
+
+	for r := range rune(0x20000) {
+		spelling := "b" + string(r) + "ob"
+		isIgnored := !unicode.IsControl(r) && collator.CompareString(spelling, "bob") == 0
+
+		if isIgnored && Fold(spelling) != "bob" {
+			t.Errorf("%U: got %+q, want bob", r, Fold(spelling))
+		}
 	}
 }
 

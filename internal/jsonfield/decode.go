@@ -20,14 +20,21 @@ const (
 
 	maxValueBytes = 1024
 
+	// maxNameBytes bounds every name in a body, with its quotes and escapes. For a syntax error, jsontext decodes and
+	// copies all names that lead to it, which for long ones takes several times the memory of the body.
+	maxNameBytes = 4096
+
 	// maxInteger is the largest integer that JavaScript does not round (RFC 7493, section 2.2).
 	maxInteger = 1<<53 - 1
 )
 
+var errLongName = fmt.Errorf("the body has a name of more than %d bytes", maxNameBytes)
+
 // decoder reads one body.
 type decoder struct {
 	tokens jsontext.Decoder
-	body   bytes.Buffer // jsontext parses a bytes.Buffer in place
+	body   []byte
+	input  bytes.Buffer // has the body; jsontext parses a bytes.Buffer in place
 	values Values
 }
 
@@ -41,7 +48,7 @@ func (r *Reader) Read(values Values, body []byte) (Values, error) {
 	d.reset(values, body)
 
 	if err := d.readDocument(&r.root); err != nil {
-		// The decoder is dropped, because jsontext has copied names from the body for its error, however long they are.
+		// The decoder is dropped, because it may have copied names from the body.
 		return values, explainSyntaxError(err)
 	}
 
@@ -53,8 +60,9 @@ func (r *Reader) Read(values Values, body []byte) (Values, error) {
 
 func (d *decoder) reset(values Values, body []byte) {
 	d.values = values
-	d.body = *bytes.NewBuffer(body)
-	d.tokens.Reset(&d.body, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
+	d.body = body
+	d.input = *bytes.NewBuffer(body)
+	d.tokens.Reset(&d.input, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true))
 }
 
 // explainSyntaxError replaces an error of jsontext, which quotes the body, and returns other errors as they are.
@@ -130,6 +138,10 @@ func (d *decoder) readName(object *field) (int, error) {
 		return 0, err
 	}
 
+	if len(quoted) > maxNameBytes {
+		return 0, errLongName
+	}
+
 	name := quoted[1 : len(quoted)-1]
 	if bytes.IndexByte(name, '\\') >= 0 {
 		name, _ = jsontext.AppendUnquote(nil, quoted) // half a surrogate pair becomes U+FFFD
@@ -146,6 +158,13 @@ func (d *decoder) readName(object *field) (int, error) {
 		return 0, fmt.Errorf("a name beside %s is __proto__", object.children[0].path)
 	}
 
+	// lodash and others look for a whole path as one name before they follow its parts.
+	if start, _, hasDot := bytes.Cut(loose, []byte(".")); hasDot {
+		if i := object.indexOf(start); i >= 0 && len(object.children[i].children) > 0 {
+			return 0, fmt.Errorf("the body has a name that begins with %s and a dot", object.children[i].path)
+		}
+	}
+
 	i := object.indexOf(loose)
 	if i >= 0 && string(name) != object.children[i].name {
 		return 0, fmt.Errorf("the body has %s in another spelling, which some parsers accept", object.children[i].path)
@@ -153,12 +172,19 @@ func (d *decoder) readName(object *field) (int, error) {
 	return i, nil
 }
 
-// skipValue checks the syntax and the depth of the next value.
+// skipValue checks the syntax, the depth and the lengths of the names in the next value.
 func (d *decoder) skipValue() error {
 	start := d.tokens.StackDepth()
 	for {
-		if _, err := d.tokens.ReadToken(); err != nil {
+		offset := d.tokens.InputOffset()
+		token, err := d.tokens.ReadToken()
+		if err != nil {
 			return err
+		}
+
+		// The offset includes white space, so it only rules out the short tokens.
+		if d.tokens.InputOffset()-offset > maxNameBytes && d.isLongName(token, offset) {
+			return errLongName
 		}
 
 		depth := d.tokens.StackDepth()
@@ -169,6 +195,15 @@ func (d *decoder) skipValue() error {
 			return nil
 		}
 	}
+}
+
+// isLongName reports whether the token that has just been read, from offset on, is a name above maxNameBytes.
+func (d *decoder) isLongName(token jsontext.Token, offset int64) bool {
+	container, count := d.tokens.StackIndex(d.tokens.StackDepth())
+	isName := token.Kind() == jsontext.KindString && container == jsontext.KindBeginObject && count%2 == 1
+
+	quoted := bytes.TrimLeft(d.body[offset:d.tokens.InputOffset()], ", \t\r\n")
+	return isName && len(quoted) > maxNameBytes
 }
 
 // readField reads the value of a member to which a path leads.
@@ -218,6 +253,11 @@ func textOf(raw jsontext.Value) (string, error) {
 		return strconv.FormatInt(number, 10), nil // -0 is 0
 
 	case jsontext.KindString:
+		const longestEscape = len(`\u0061`)
+		if len(raw) > longestEscape*maxValueBytes+len(`""`) {
+			return "", fmt.Errorf("must have at most %d bytes", maxValueBytes) // without the cost of decoding it
+		}
+
 		var stack [64]byte
 		text, err := jsontext.AppendUnquote(stack[:0], raw)
 		switch {

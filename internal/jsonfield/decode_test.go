@@ -31,7 +31,7 @@ func withNames(count int) string {
 
 func TestReadFindsValues(t *testing.T) {
 	t.Parallel()
-	reader := mustReader(t, []Condition{{"stream": {"true", ""}}}, "model", "params.name")
+	reader := mustReader(t, []Condition{{"stream": {"true", ""}}, {"stream": {"*"}}}, "model", "params.name")
 
 	tests := []struct{ name, body, path, want string }{
 		{"a string", `{"model": "Large-1"}`, "model", "Large-1"},
@@ -48,6 +48,8 @@ func TestReadFindsValues(t *testing.T) {
 		{"null along the path", `{"params": null}`, "params.name", ""},
 		{"repeated names elsewhere", `{"a": 1, "a": {"model": 1, "model": 2}, "model": "a"}`, "model", "a"},
 		{"invalid Unicode elsewhere", "{\"\\ud83d\": \"\\ud83d \xff\", \"model\": \"a\"}", "model", "a"},
+		{"the longest name", `{"x": {"a": 1,   "` + strings.Repeat("a", 4094) + `": 0}, "model": "a"}`, "model", "a"},
+		{"a long text", `{"x": {"a": "` + strings.Repeat("a", 5000) + `"}, "model.id": 1, "model": "a"}`, "model", "a"},
 		{"the deepest nesting", nested(128), "model", "a"},
 		{"the most names", withNames(1000), "model", "a"},
 	}
@@ -89,6 +91,10 @@ func TestReadRefusesAmbiguousBodies(t *testing.T) {
 		{"an invalid byte in the name", "{\"mo\xffdel\": \"b\"}", "model in another spelling"},
 		{"a NUL in a name", `{"model\u0000x": "b"}`, "control character"},
 		{"a prototype", `{"params": {"__proto__": {"name": "b"}}}`, "is __proto__"},
+		{"a path as one name", `{"params": {"name": "a"}, "params.name": "b"}`, "begins with params and a dot"},
+		{"a long name", `{"` + strings.Repeat("a", 4095) + `": 0}`, "a name of more than 4096 bytes"},
+		{"a long name elsewhere", `{"x": [{"a": 1, "` + strings.Repeat("a", 4095) + `": ?`, "a name of more than"},
+		{"a huge invalid value", `{"model": "` + strings.Repeat("\xff", 7000) + `"}`, "at most 1024 bytes"},
 		{"too many names", withNames(1001), "more than 1000 names"},
 		{"too deep", nested(129), "more than 128 levels"},
 		{"a list", `{"model": ["a"]}`, "model must be a string or an integer"},

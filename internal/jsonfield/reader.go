@@ -49,7 +49,7 @@ func NewReader(conditions []Condition, paths ...string) (*Reader, error) {
 	}
 
 	r := &Reader{}
-	isText := func(value string) bool { return value != "" && !isBoolean(value) }
+	isText := func(value string) bool { return value != "" && value != "*" && !isBoolean(value) }
 	for _, path := range slices.Sorted(maps.Keys(accepted)) { // a path comes before those that continue it
 		end, err := r.root.add(path)
 		if err != nil {
