@@ -18,7 +18,8 @@ type Access struct {
 	AuthRequired bool `yaml:"auth_required" is:"restriction"`
 	// AuthOptional allows missing credentials, but not invalid ones.
 	AuthOptional bool `yaml:"auth_optional" excludes:"auth_required"`
-	// Require lists the scopes and claims that the user must have, and the values that the body must have. It can be nil.
+	// Require lists the scopes and claims that the user must have, and the values that the body must have. It can be
+	// nil.
 	Require *Require `yaml:"require" is:"off" required:"scope, claims or json"`
 	// Issuers names the accepted entries of jwt, and can include api_keys. If it is empty, all are accepted.
 	Issuers []string `yaml:"issuers" is:"restriction"`

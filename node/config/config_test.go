@@ -308,7 +308,8 @@ func TestInvalidAuthentication(t *testing.T) {
 	f(`auth_required: true, auth_optional: true`,
 		"routes[0].auth_optional: must be false if auth_required is true, got true")
 	f(`require: {scope: a}`, "routes[0].require: needs auth_required: true")
-	f(`auth_required: true, require: {}`, "routes[0].require.scope: must name a scope unless claims or json is set, got nothing")
+	f(`auth_required: true, require: {}`,
+		"routes[0].require.scope: must name a scope unless claims or json is set, got nothing")
 	f(`auth_required: true, require: {claims: {team: ""}}`, needsValues)
 	f(`auth_required: true, require: {claims: {team: []}}`, needsValues)
 	f(`auth_required: true, require: {claims: {team: }}`, "routes[0].require.claims.team: must ")
@@ -490,7 +491,8 @@ func TestInvalidLimits(t *testing.T) {
 
 	// Keys and names.
 	f(`{rps: 5, key_by: [user, global]}`,
-		".key_by: must be one of global, "+reqvalue.Allowed+", json:PATH, or a list without global, got \"user+global\"")
+		".key_by: must be one of global, "+reqvalue.Allowed+
+			`, json:PATH, or a list without global, got "user+global"`)
 	f(`{rps: 5, name: "a b"}`, `.name: must be up to 64 letters, digits, dots, dashes or underscores, got "a b"`)
 	f(`{rps: 5, on_redis_down: panic}`, `.on_redis_down: must be one of share, closed, open, got "panic"`)
 	f(`{rps: 5, key_by: "header:"}`,

@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
@@ -128,11 +129,16 @@ func (r *RouteRules) AvoidsGuard(guard *RouteRules) bool {
 }
 
 // AvoidsGuardByPath is like [RouteRules.AvoidsGuard], for a request whose path only just misses guard. Then a quota of
-// guard counts too. It does not guard other methods, or POST /items beside a metered GET /items would be refused.
+// guard and the if_json of its upstreams count too. They do not guard other methods, or POST /items beside a metered
+// GET /items would be refused.
 func (r *RouteRules) AvoidsGuardByPath(guard *RouteRules) bool {
 	isAvoided := func(quota limitAt) bool { return !r.charges(quota) }
-	avoidsQuota := slices.ContainsFunc(guard.quotas, isAvoided) && r.route.sharesUpstream(guard.route)
-	return avoidsQuota || r.AvoidsGuard(guard)
+	avoidsQuota := slices.ContainsFunc(guard.quotas, isAvoided)
+
+	hasGroups := slices.ContainsFunc(guard.route.Upstreams, func(u proxy.WeightedURL) bool { return len(u.IfJSON) > 0 })
+	avoidsGroups := hasGroups && !reflect.DeepEqual(r.route.Upstreams, guard.route.Upstreams)
+
+	return ((avoidsQuota || avoidsGroups) && r.route.sharesUpstream(guard.route)) || r.AvoidsGuard(guard)
 }
 
 // charges reports whether r charges at least the cost of a quota to the same count. Equal settings are not enough:

@@ -135,7 +135,7 @@ func TestJSONKeysInAFile(t *testing.T) {
 			routeWith(`rate_limit: {key_by: "json:email", rps: 1}`),
 			"routes[0].max_body_bytes: must be written",
 		},
-		{"a public route with a size", routeWith(`max_body_bytes: 8192, rate_limit: {key_by: "json:a", rps: 1}`), valid},
+		{"a size of its own", routeWith(`max_body_bytes: 8192, rate_limit: {key_by: "json:a", rps: 1}`), valid},
 		{
 			"a large size from the defaults",
 			"defaults: {max_body_bytes: 65537}\n" + routeWith(`rate_limit: {key_by: "json:email", rps: 1}`),

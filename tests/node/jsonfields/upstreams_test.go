@@ -333,3 +333,18 @@ routes:
 	}
 	expectReceived(t, upstream, 2)
 }
+
+// Many servers ignore the suffix, so the other route would take a prompt to the upstream of another model.
+func TestNearMissDoesNotAvoidTheGroups(t *testing.T) {
+	t.Parallel()
+	node, upstream := nodetest.Start(t, `
+routes:
+  - path: /v1/chat
+    upstreams: [{url: "${UPSTREAM}/large", if_json: {model: large}}, {url: "${UPSTREAM}/small"}]
+  - {path: "/v1/*", upstream: "${UPSTREAM}/small"}
+`)
+
+	post(t, node, "/v1/chat.json", forLarge).CheckProblem(t, 400, "ambiguous-path")
+
+	expectReceived(t, upstream, 0)
+}
