@@ -8,15 +8,17 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/jsonfield"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/requestbody"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
 // applyJSONFields reads the fields that the route uses, checks require.json, and selects the group of upstreams.
 //
-// It runs after the middleware, so it reads the body that the upstream will get. The limits by address come first,
-// so that they bound what a client can make the node buffer and parse.
+// It runs after the middleware, so it reads the body that the upstream will get.
 func (req *request) applyJSONFields() error {
-	if err := req.limits.ReserveByAddress(req.ctx); err != nil {
+	size := requestbody.Size(&req.http.Request)
+	isLarge := size < 0 || size > server.MaxBufferedBody
+	if err := req.limits.ReserveBeforeBody(req.ctx, isLarge); err != nil {
 		return req.explainRelay(err)
 	}
 	if err := req.readJSONFields(); err != nil {

@@ -102,13 +102,13 @@ func TestRefusedBodiesGetTheirStatusAndCause(t *testing.T) {
 		},
 		{
 			name:       "one byte too many",
-			request:    post("/chat", small+strings.Repeat(" ", 100001-len(small))),
+			request:    post("/chat", small+strings.Repeat(" ", 60001-len(small))),
 			wantCode:   "body-too-large",
-			wantReason: "max_body_bytes is 100000",
+			wantReason: "max_body_bytes is 60000",
 		},
 		{
 			name:    "the largest body passes",
-			request: post("/chat", small+strings.Repeat(" ", 100000-len(small)), "Content-Length: 100000"),
+			request: post("/chat", small+strings.Repeat(" ", 60000-len(small)), "Content-Length: 60000"),
 		},
 	}
 	for _, test := range tests {

@@ -58,8 +58,8 @@ func (t *Ticket) Begin(b *Budgets, s *routes.Settings, client netip.Addr) {
 // before the request takes either.
 func (t *Ticket) SetUpstream(name string) { t.upstream = name }
 
-// ChangeUpstream is like SetUpstream for a request that may hold memory, but is in no queue. If the new upstream's share
-// has no room for that memory, the error is [problem.Overloaded].
+// ChangeUpstream is like SetUpstream for a request that may hold memory, but is in no queue. If the new upstream's
+// share has no room for that memory, the error is [problem.Overloaded].
 func (t *Ticket) ChangeUpstream(name string) error {
 	if bytes := int(t.memory.Load()); bytes > 0 && name != t.upstream {
 		err := t.budgets.memory.Transfer(budget.Buffers.For(t.upstream), budget.Buffers.For(name), bytes)

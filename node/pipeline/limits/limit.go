@@ -189,11 +189,11 @@ func (l *Limit) hasNumberFromClaim() bool { return l.numberClaim >= 0 }
 // dependsOnPlan reports whether the limit has by_plan.
 func (l *Limit) dependsOnPlan() bool { return len(l.byPlan) > 0 }
 
-// isByAddress reports whether the limit needs nothing but the client address: it is global or ip is its only key, and
-// it has no condition.
+// isByAddress reports whether the limit's bucket key needs nothing but the client address: the limit is global, or ip
+// is its only key.
 func (l *Limit) isByAddress() bool {
 	isOtherKey := func(k key) bool { return k.scope != limiter.ScopeIP }
-	return !l.readsJSON && (l.Scope == limiter.ScopeGlobal || !slices.ContainsFunc(l.keys, isOtherKey))
+	return l.Scope == limiter.ScopeGlobal || !slices.ContainsFunc(l.keys, isOtherKey)
 }
 
 // isPlainRatePerAddress reports whether the limit is a rate whose only key is the address, without cost_from, shadow,

@@ -63,6 +63,7 @@ type Route struct {
 
 	login     []*Limit // the limits of All that [Reservations.ReserveLogin] checks
 	byAddress []*Limit // the limits of All that [Reservations.ReserveByAddress] checks
+	bodyIDs   []string // the IDs of the limits of All that use JSON fields
 
 	failedAuth     *limiter.Limit // the rate at which an address may fail to authenticate
 	errFailedAuth  error          // the error for exceeding failedAuth
@@ -140,6 +141,12 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 		s.llmRoutes = append(s.llmRoutes, r.label)
 	}
 
+	for _, l := range r.All {
+		if l.readsJSON {
+			r.bodyIDs = append(r.bodyIDs, l.ID)
+		}
+	}
+
 	// Find the limits that can be checked before the user and the body are known.
 	for _, l := range r.All {
 		s.add(l)
@@ -149,7 +156,8 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 		// middleware can set the user, and with it the plan.
 		hasPermitQueue := l.Kind == limiter.Concurrency && l.Wait > 0
 		switch {
-		case l.countsFailures() && !l.needsUser() && !l.readsJSON:
+		case r.needsBody(l):
+		case l.countsFailures() && !l.needsUser():
 			r.login = append(r.login, l)
 		case l.isByAddress() && !hasPermitQueue && !l.dependsOnPlan():
 			r.byAddress = append(r.byAddress, l)

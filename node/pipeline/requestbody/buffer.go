@@ -138,8 +138,8 @@ func (b *Body) BufferWhole(a *admission.Ticket) (waited time.Duration, err error
 	return b.bufferWhole(a, b.size < 0)
 }
 
-// BufferForJSON is like BufferWhole, for a route that reads fields of the body. The limits by user have not admitted
-// the request yet, so maxLead applies to every body.
+// BufferForJSON is like BufferWhole, for a route that reads fields of the body. Not all limits have admitted the
+// request yet, so maxLead applies to every body.
 func (b *Body) BufferForJSON(a *admission.Ticket) (waited time.Duration, err error) {
 	const isLeadCapped = true
 	return b.bufferWhole(a, isLeadCapped)

@@ -50,20 +50,17 @@ routes:
 	}
 }
 
-// With ip and global, the base price is charged before the body is read, and the rest afterwards.
 func TestPriceListChargesTheHighestCostOnce(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
 		limit string
 		key   string
-
-		wantRefusalCost int // a rate by address keeps the base price, because the node has read the body
 	}{
 		{limit: "key_by: user, quota: 100, per: month", key: "ann"},
 		{limit: "key_by: ip, quota: 100, per: month", key: "127.0.0.1"},
 		{limit: "key_by: global, quota: 100, per: month"},
 		{limit: "key_by: user, rate: 100, per: day", key: "ann"},
-		{limit: "key_by: ip, rate: 100, per: day", key: "127.0.0.1", wantRefusalCost: 2},
+		{limit: "key_by: ip, rate: 100, per: day", key: "127.0.0.1"},
 		{limit: "key_by: global, rate: 100, per: day"},
 	}
 	for _, test := range tests {
@@ -93,7 +90,7 @@ routes:
 
 			// After a call that is too expensive, cheaper ones still pass.
 			post(t, node, "/rpc", `{"method": "debug_trace"}`, ann...).CheckStatus(t, "75 of the last 13", 429)
-			expectUsed(t, node, "credits", test.key, 2+10+75+test.wantRefusalCost)
+			expectUsed(t, node, "credits", test.key, 2+10+75)
 			post(t, node, "/rpc", `{"method": "getLogs"}`, ann...).CheckStatus(t, "10 of the rest", 200)
 		})
 	}
