@@ -32,7 +32,8 @@ func (c Condition) Validate(key string) error {
 		errs = append(errs,
 			check.Section(key+"."+path, CheckPath(path)),
 			check.If(len(c[path]) == 0 || slices.ContainsFunc(c[path], isBlank), key+"."+path,
-				`must have one or more values that are not blank, or "*" for any, got %q`, c.ShowValues(path)),
+				`must have one or more values that are not blank, "*" for any, or [""] for a missing field, got %q`,
+				c.ShowValues(path)),
 			check.If(slices.ContainsFunc(c[path], isMiscased), key+"."+path,
 				"must have true and false in lower case, as JSON does, got %q", c.ShowValues(path)),
 		)

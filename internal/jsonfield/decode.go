@@ -20,9 +20,10 @@ const (
 
 	maxValueBytes = 1024
 
-	// maxNameBytes bounds every name in a body, with its quotes and escapes. For a syntax error, jsontext decodes and
-	// copies all names that lead to it, which for long ones takes several times the memory of the body.
-	maxNameBytes = 4096
+	// maxNameBytes bounds every name in a body, as it is written. For a syntax error, jsontext decodes and copies all
+	// names that lead to it, which for long ones takes several times the memory of the body.
+	maxNameBytes       = 4096
+	maxQuotedNameBytes = maxNameBytes + len(`""`)
 
 	// maxInteger is the largest integer that JavaScript does not round (RFC 7493, section 2.2).
 	maxInteger = 1<<53 - 1
@@ -138,7 +139,7 @@ func (d *decoder) readName(object *field) (int, error) {
 		return 0, err
 	}
 
-	if len(quoted) > maxNameBytes {
+	if len(quoted) > maxQuotedNameBytes {
 		return 0, errLongName
 	}
 
@@ -203,7 +204,7 @@ func (d *decoder) isLongName(token jsontext.Token, offset int64) bool {
 	isName := token.Kind() == jsontext.KindString && container == jsontext.KindBeginObject && count%2 == 1
 
 	quoted := bytes.TrimLeft(d.body[offset:d.tokens.InputOffset()], ", \t\r\n")
-	return isName && len(quoted) > maxNameBytes
+	return isName && len(quoted) > maxQuotedNameBytes
 }
 
 // readField reads the value of a member to which a path leads.

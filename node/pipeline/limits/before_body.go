@@ -19,7 +19,7 @@ const (
 	bodyIsLarge                 // the body may take memory from other clients, for as long as its upload lasts
 )
 
-// ReserveBeforeBody checks the limits that bound what a client can make the node buffer and parse. If the request is
+// ReserveBeforeBody checks the limits that bound how many bodies a client can make the node buffer. If the request is
 // rejected later, the rates by address stay charged. [Reservations.Reserve] checks the other limits.
 func (r *Reservations) ReserveBeforeBody(ctx context.Context, isLarge bool) error {
 	r.bodyCost = bodyIsSmall
@@ -38,17 +38,35 @@ func (r *Reservations) ReserveBeforeBody(ctx context.Context, isLarge bool) erro
 
 // precedesBody reports whether ReserveBeforeBody checks a limit.
 func (r *Reservations) precedesBody(l *Limit) bool {
-	switch {
-	case r.bodyCost == bodyNotRead, r.route.needsBody(l):
+	switch r.bodyCost {
+	case bodyIsLarge:
+		return r.route.protectsBody(l)
+	case bodyIsSmall:
+		// The other limits can share one call to Redis with those that need the body.
+		return r.route.protectsBody(l) && l.Kind == limiter.TokenBucket && l.Scope == limiter.ScopeIP
+	default:
 		return false
-	case l.Scope == limiter.ScopeGlobal:
-		return false // or a caller whom a later limit rejects could hold what all callers share, by a slow upload
-	case l.Kind == limiter.Quota:
-		return false // a flood must not touch a bill before it has passed all rates
-	case r.bodyCost == bodyIsSmall:
-		return l.Kind == limiter.TokenBucket && l.Scope == limiter.ScopeIP // the others share a later call to Redis
 	}
-	return true
+}
+
+// protectsBody reports whether a limit can be checked before the body is read. It must be the caller's own, or a caller
+// whom a later limit rejects could hold what others share, by a slow upload. It must be no quota, because a flood must
+// not touch a bill before it has passed all rates.
+func (r *Route) protectsBody(l *Limit) bool {
+	isOwn := l.Scope == limiter.ScopeIP || limiter.IsCustomerScope(l.Scope)
+	return isOwn && l.Kind != limiter.Quota && !r.needsBody(l)
+}
+
+// compareByBody orders limits as a large body passes them. If a small one took their permits in another order, two
+// requests could each wait for the other's permit.
+func (r *Route) compareByBody(a, b *Limit) int {
+	switch isFirst := r.protectsBody(a); {
+	case isFirst == r.protectsBody(b):
+		return 0
+	case isFirst:
+		return -1
+	}
+	return 1
 }
 
 // needsBody reports whether a limit's bucket or cost depends on the body. That includes the base price of a price list.

@@ -2,6 +2,7 @@ package jsonfields
 
 import (
 	"bufio"
+	"fmt"
 	"net/http"
 	"sync"
 	"testing"
@@ -72,6 +73,7 @@ routes:
     rate_limit:
       - {key_by: global, concurrency: 1}
       - {key_by: global, rate: 1, per: day}
+      - {key_by: host, concurrency: 1}
       - {name: own, key_by: user, concurrency: 2}
 `, "read_timeout_ms: unlimited")
 
@@ -79,6 +81,35 @@ routes:
 	waitForUploads(t, node, 1)
 
 	post(t, node, "/a", forSmall, as(t, "bob")...).CheckStatus(t, "the request of another user", 200)
+}
+
+// The small request arrives during the upload. If it took the model's permit first, each would wait for the other.
+func TestSmallAndLargeBodiesTakePermitsInOneOrder(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `
+routes:
+  - path: /a
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit:
+      - {key_by: [user, "json:model"], concurrency: 1, wait_ms: 600000}
+      - {name: own, key_by: user, concurrency: 1, wait_ms: 600000}
+`, "read_timeout_ms: unlimited")
+	headers := []string{asJSON, "Authorization: Bearer " + harness.Token(t, "ann")}
+	large := promptOfSize(20_000)
+
+	upload, largeResponse := nodetest.Dial(t, node, postHead("/a", "Content-Length: 20000", headers)+large[:10_000])
+	waitForUploads(t, node, 1)
+
+	small := postHead("/a", fmt.Sprint("Content-Length: ", len(forSmall)), headers) + forSmall
+	_, smallResponse := nodetest.Dial(t, node, small)
+	testutil.Eventually(t, "the small request is queued", func() bool {
+		return node.Metrics().Sum("gateway_limiter_waiting_requests") == 1
+	})
+
+	fmt.Fprint(upload, large[10_000:])
+	expectResponse(t, largeResponse, http.StatusOK)
+	expectResponse(t, smallResponse, http.StatusOK)
 }
 
 func TestLargeBodyIsChargedOnceAndRefundedIfALaterLimitRejectsIt(t *testing.T) {

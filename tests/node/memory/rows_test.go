@@ -242,7 +242,7 @@ func budgetRows() []row {
 func jsonRows() []row {
 	const size = 900_000
 	prompt := func(body string, r reply) request { return post("/json/", "application/json", body, r) }
-	longName := `"\u0061` + long(size) + `"`
+	longString := `"\u0061` + long(size) + `"`
 	afterwards := func(name, body string, status int) row {
 		return row{
 			name:    name,
@@ -260,8 +260,8 @@ func jsonRows() []row {
 			stalls: inResponse,
 			extra:  forBodies,
 		},
-		afterwards("after a long JSON name", `{"model": "small", `+longName+`: 1}`, 200),
-		afterwards("after a JSON error behind a long name", `{`+longName+`: {"a": ?}}`, 400),
+		afterwards("after a long JSON text", `{"model": "small", "prompt": `+longString+`}`, 200),
+		afterwards("after a JSON error behind a long name", `{`+longString+`: {"a": ?}}`, 400),
 		afterwards("after deeply nested JSON", `{"a": `+strings.Repeat("[", size), 400),
 	}
 }
