@@ -20,7 +20,7 @@ type Group struct {
 	// one, because a request can wait for any of them. Bulkhead is empty if the route does not forward.
 	Bulkhead string
 
-	// Condition describes if_json, as in "model is large-*". It is empty for the group that gets the remaining requests.
+	// Condition describes if_json, as in "model is large-*". It is empty for the group that gets the rest.
 	Condition string
 
 	matcher jsonfield.Matcher
