@@ -251,7 +251,7 @@ func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Princi
 	p, err := v.principalOfKey(APIKey{Name: k.Name, Scope: k.Scope, Claims: k.Claims})
 	if err == nil {
 		p.key = &keySecret{hash: sum}
-		v.cache.put(key, cacheEntry{principal: p, version: version, validUntil: now.Add(keyCacheTTL)})
+		v.cache.put(key, cacheEntry{principal: p, version: version, validUntil: toUnixMilli(now.Add(keyCacheTTL))})
 	}
 	return p, err
 }

@@ -59,9 +59,16 @@ func tokenKey(token []byte) cacheKey {
 type cacheEntry struct {
 	principal  Principal // empty if the token had expired before it was verified
 	version    cacheVersion
-	validFrom  time.Time
-	validUntil time.Time
+	validFrom  unixMilli
+	validUntil unixMilli
 }
+
+// unixMilli is a time in milliseconds since 1970. It needs a third of the memory of a [time.Time].
+type unixMilli int64
+
+func toUnixMilli(t time.Time) unixMilli { return unixMilli(t.UnixMilli()) }
+
+func (m unixMilli) time() time.Time { return time.UnixMilli(int64(m)) }
 
 // cacheVersion identifies what a credential was verified with. An entry with another version is a cache miss, because
 // its key may have been removed since, or a route may require other claims.
@@ -121,9 +128,9 @@ func (c *Cache) get(key cacheKey, version cacheVersion, now time.Time) (Principa
 
 	// If the clock was set back, the token may not be valid yet. Or it may be valid again after it was cached as
 	// expired, in which case the entry has no principal. Both need a new verification.
-	isExpired := !now.Before(entry.validUntil)
+	isExpired := !now.Before(entry.validUntil.time())
 	wasExpired := entry.principal.User == ""
-	if now.Before(entry.validFrom) || (wasExpired && !isExpired) {
+	if now.Before(entry.validFrom.time()) || (wasExpired && !isExpired) {
 		return Principal{}, errNotCached
 	}
 
@@ -159,7 +166,7 @@ func (c *Cache) evictExpired(now time.Time) {
 
 	for range maxEvictions {
 		_, oldest, exists := c.entries.GetOldest()
-		if !exists || now.Before(oldest.validUntil) {
+		if !exists || now.Before(oldest.validUntil.time()) {
 			return
 		}
 		c.evictOldestLocked()

@@ -27,7 +27,7 @@ func addUser(c *Cache, user int, claim string) cacheKey {
 			claimValues: []string{strings.Clone(claim)},
 			tokenID:     uuid(),
 		},
-		validUntil: time.Unix(10, 0),
+		validUntil: toUnixMilli(time.Unix(10, 0)),
 	})
 	return key
 }

@@ -52,9 +52,14 @@ func (v *Verifier) verifyCertificate(raw []byte) (Principal, error) {
 	if err != nil {
 		return Principal{}, err
 	}
-	p.issuedAt = cert.NotBefore
+	p.issuedAt = toUnixMilli(cert.NotBefore)
 
-	v.cache.put(key, cacheEntry{principal: p, version: version, validFrom: cert.NotBefore, validUntil: cert.NotAfter})
+	v.cache.put(key, cacheEntry{
+		principal:  p,
+		version:    version,
+		validFrom:  toUnixMilli(cert.NotBefore),
+		validUntil: toUnixMilli(cert.NotAfter),
+	})
 	return p, nil
 }
 

@@ -92,7 +92,7 @@ func (d *DryRun) assumeToken(v *Verifier) (Principal, error) {
 	}
 
 	p, err := v.principalOfToken(nil, claims, issuer)
-	p.issuedAt = v.now()
+	p.issuedAt = toUnixMilli(v.now())
 	return p, err
 }
 

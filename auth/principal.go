@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
@@ -28,7 +27,7 @@ type Principal struct {
 	allClaims       string    // JSON; empty without Options.KeepsAllClaims
 	requirementsMet []bool    // results for Options.Requirements
 	tokenID         string    // claim jti, or ""
-	issuedAt        time.Time // claim iat, or zero
+	issuedAt        unixMilli // claim iat, or zero
 
 	key     *keySecret    // is nil unless the credential is an API key
 	refresh *refreshToken // is nil unless the credential is a refresh token

@@ -189,12 +189,12 @@ func (v *Verifier) authenticate(kind credentialKind, secret []byte) (Principal, 
 
 // isRevoked reports whether a token is revoked. An operator can know its user by two names, see [PrintableName].
 func (v *Verifier) isRevoked(p *Principal) bool {
-	if v.revocations.IsRevoked(p.User, p.tokenID, p.issuedAt) {
+	if v.revocations.IsRevoked(p.User, p.tokenID, p.issuedAt.time()) {
 		return true
 	}
 
 	printable := PrintableName(p.User)
-	return printable != p.User && v.revocations.IsRevoked(printable, p.tokenID, p.issuedAt)
+	return printable != p.User && v.revocations.IsRevoked(printable, p.tokenID, p.issuedAt.time())
 }
 
 // verifyToken returns the principal of a token, from the cache if possible.
@@ -238,7 +238,7 @@ func (v *Verifier) verify(token string, version cacheVersion) (Principal, error)
 	// Cache the expired token, so that a client that keeps sending it costs no more signature checks.
 	if errors.Is(err, jwt.ErrTokenExpired) {
 		_, until := issuer.validity(claims)
-		v.cache.put(tokenKey([]byte(token)), cacheEntry{version: version, validUntil: until})
+		v.cache.put(tokenKey([]byte(token)), cacheEntry{version: version, validUntil: toUnixMilli(until)})
 		return Principal{}, errExpired
 	}
 	if err != nil {
@@ -260,7 +260,12 @@ func (v *Verifier) verify(token string, version cacheVersion) (Principal, error)
 
 	from, until := issuer.validity(claims)
 	v.cache.evictExpired(v.now())
-	v.cache.put(tokenKey([]byte(token)), cacheEntry{principal: p, version: version, validFrom: from, validUntil: until})
+	v.cache.put(tokenKey([]byte(token)), cacheEntry{
+		principal:  p,
+		version:    version,
+		validFrom:  toUnixMilli(from),
+		validUntil: toUnixMilli(until),
+	})
 	return p, nil
 }
 
@@ -305,7 +310,7 @@ func (v *Verifier) principalOfToken(header, claims map[string]any, from *issuer)
 
 	p.tokenID, _ = scalarText(claims["jti"]) // some issuers write a number
 	if issued, err := (datedClaims{claims}).GetIssuedAt(); err == nil && issued != nil {
-		p.issuedAt = issued.Time
+		p.issuedAt = toUnixMilli(issued.Time)
 	}
 	return p, nil
 }
