@@ -105,6 +105,9 @@ func (r *redisServer) stop() error {
 
 	r.cancel()
 	r.running.Wait()
+	if running := r.server.Server(); running != nil {
+		running.Close() // waits for the last commands, which would crash once the next line has reset the server
+	}
 	r.server.Close()
 	r.up = false
 	return nil

@@ -9,6 +9,7 @@ import (
 	"github.com/alicebob/miniredis/v2"
 	"github.com/alicebob/miniredis/v2/server"
 
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -61,7 +62,7 @@ func (e *embeddedRedis) start() {
 
 func (e *embeddedRedis) stop() {
 	e.resume() // or Close would wait for the paused requests
-	e.server.Close()
+	fakeredis.Stop(e.server)
 	testutil.WaitUntilClosed(e.redis.tb, e.redis.Addr)
 }
 

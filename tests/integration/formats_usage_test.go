@@ -5,10 +5,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -54,7 +54,7 @@ func TestRecordedUsage(t *testing.T) {
 		}
 
 		// The clock of a real Redis cannot be set.
-		server := miniredis.RunT(t)
+		server := fakeredis.Listen(t)
 		server.SetTime(usage.At)
 		client := redis.NewClient(&redis.Options{Addr: server.Addr()})
 		defer client.Close()

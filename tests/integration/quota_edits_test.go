@@ -11,11 +11,11 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/alicebob/miniredis/v2"
 	redisserver "github.com/alicebob/miniredis/v2/server"
 	"github.com/redis/go-redis/v9"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
@@ -187,7 +187,7 @@ func TestNoEditRestartsABillInSilence(t *testing.T) {
 				t.Parallel()
 				redisAddr := noRedis
 				if strings.HasSuffix(way, "with Redis") {
-					redisAddr = miniredis.RunT(t).Addr()
+					redisAddr = fakeredis.Listen(t).Addr()
 				}
 				n := startWithSections(t, redisAddr, edit.before)
 				expectLeft(t, n, "/a", "4")
@@ -229,7 +229,7 @@ func (e quotaEdit) expectResult(t *testing.T, n *harness.Node) {
 // While a file is rolled out or rolled back, nodes with the old file and the new one share one bill.
 func TestNodesWithDifferentFilesCountTogether(t *testing.T) {
 	t.Parallel()
-	addr := miniredis.RunT(t).Addr()
+	addr := fakeredis.Listen(t).Addr()
 	first := startWithSections(t, addr, unnamedRoute)
 	second := startWithSections(t, addr, unnamedRoute)
 	expectLeft(t, first, "/a", "4")
@@ -261,7 +261,7 @@ func TestNewRouteDoesNotTakeTheCountOfOneThatHasMoved(t *testing.T) {
 	t.Parallel()
 	const moved = "{path: /v2/a, " + unnamedQuota + "}"
 	const both = "routes: [{path: /a, methods: [GET], " + unnamedQuota + "}, " + moved + "]"
-	addr := miniredis.RunT(t).Addr()
+	addr := fakeredis.Listen(t).Addr()
 	n := startWithSections(t, addr, unnamedRoute)
 	expectLeft(t, n, "/a", "4")
 
@@ -276,7 +276,7 @@ func TestNewRouteDoesNotTakeTheCountOfOneThatHasMoved(t *testing.T) {
 
 func TestUnrelatedGatewaysOnOneRedisCountApart(t *testing.T) {
 	t.Parallel()
-	addr := miniredis.RunT(t).Addr()
+	addr := fakeredis.Listen(t).Addr()
 	reports := startWithSections(t, addr, "routes: [{path: /reports, "+unnamedQuota+"}]")
 	expectLeft(t, reports, "/reports", "4")
 
@@ -328,13 +328,13 @@ func TestAmbiguousEditOfAQuotaDoesNotStopAStart(t *testing.T) {
 
 	t.Run("the table arrives later", func(t *testing.T) {
 		t.Parallel()
-		server := miniredis.RunT(t)
+		server := fakeredis.Listen(t)
 		addr := server.Addr()
 		n := startWithSections(t, addr, jointRoute)
 		expectLeft(t, n, "/a", "4")
 		n.Stop()
 
-		server.Close()
+		fakeredis.Stop(server)
 		n = startNodeFromYAML(t, editedFile(addr, splitRoutes))
 		if err := server.Restart(); err != nil {
 			t.Fatal(err)
@@ -349,7 +349,7 @@ func TestFailedScanForCountsIsRepeated(t *testing.T) {
 	for name, failures := range map[string]int32{"during the start": 1, "after the start": 2} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			server := miniredis.RunT(t)
+			server := fakeredis.Listen(t)
 			n := startWithSections(t, server.Addr(), unnamedRoute)
 			expectLeft(t, n, "/a", "4")
 			n.Stop()
@@ -380,13 +380,13 @@ func TestFailedScanForCountsIsRepeated(t *testing.T) {
 // A new node cannot know of an edit while Redis is down. It must not impose its ignorance on the others afterwards.
 func TestNodeThatStartsWithoutRedisFindsTheCountLater(t *testing.T) {
 	t.Parallel()
-	server := miniredis.RunT(t)
+	server := fakeredis.Listen(t)
 	addr := server.Addr()
 	n := startWithSections(t, addr, unnamedRoute)
 	expectLeft(t, n, "/a", "4")
 	n.Stop()
 
-	server.Close()
+	fakeredis.Stop(server)
 	n = startNodeFromYAML(t, editedFile(addr, editedRoute))
 	if err := server.Restart(); err != nil {
 		t.Fatal(err)
@@ -401,11 +401,11 @@ func TestNodeThatStartsWithoutRedisFindsTheCountLater(t *testing.T) {
 // While Redis is down, a new node learns from the others where to bill what it admits.
 func TestNodeThatStartsWithoutRedisLearnsTheIDsFromPeers(t *testing.T) {
 	t.Parallel()
-	server := miniredis.RunT(t)
+	server := fakeredis.Listen(t)
 	config := nodeConfig(server.Addr(), "routes: [{path: /a, respond: {}, "+unnamedQuota+"}]")
 	config.Bind = testutil.Loopback(testutil.Ports(t, 1)[0])
 	startNodeWithRedis(t, config)
-	server.Close()
+	fakeredis.Stop(server)
 
 	config.Join = config.Bind
 	config.Bind = testutil.Loopback(testutil.Ports(t, 1)[0])
@@ -420,7 +420,7 @@ func TestNodeThatStartsWithoutRedisLearnsTheIDsFromPeers(t *testing.T) {
 func TestNodesRestoreTheIDsOfQuotasInRedis(t *testing.T) {
 	t.Parallel()
 	const moved = "routes: [{path: /v2/a, " + unnamedQuota + "}]"
-	server := miniredis.RunT(t)
+	server := fakeredis.Listen(t)
 	n := startWithSections(t, server.Addr(), unnamedRoute)
 	expectLeft(t, n, "/a", "4")
 	reloadWithSections(t, n, server.Addr(), moved)
@@ -448,7 +448,7 @@ func TestRecordedUsageSurvivesAnEdit(t *testing.T) {
 		// restore returns a Redis in which ann has used 3 requests, and bob 5. The recordings only have a quota with a
 		// name, whose keys differ from those of other quotas in nothing but the ID.
 		restore := func(escapedID string) string {
-			server := miniredis.RunT(t)
+			server := fakeredis.Listen(t)
 			server.SetTime(recorded.Usage.At)
 			client := redis.NewClient(&redis.Options{Addr: server.Addr()})
 			defer client.Close()

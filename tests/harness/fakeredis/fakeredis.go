@@ -126,7 +126,7 @@ func (r *Server) Kill() {
 
 func (r *Server) stop() {
 	r.Refuse(true)
-	r.Close()
+	Stop(r.Miniredis)
 }
 
 // Refuse sets whether new connections are refused.
