@@ -9,6 +9,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/limiter/quota/ledger"
 )
 
@@ -107,6 +108,10 @@ func (s *Set) sendTables(counts *ledger.Ledger, name string) error {
 		if ttl <= 0 {
 			continue
 		}
+		if table.Period == limiter.Lifetime {
+			ttl = int(lifetimeRetention / time.Second)
+		}
+		isForever := neverExpires(table.LimitID, table.Period)
 
 		err := counts.Each(table, func(key, value string) error {
 			count, err := parseCount(value)
@@ -116,7 +121,8 @@ func (s *Set) sendTables(counts *ledger.Ledger, name string) error {
 
 			key = s.prefix + key
 			terms := fmt.Sprintf(" 0 %d %d %s", count.terms.Quota, count.terms.Claimed, count.terms.Plan)
-			batch = append(batch, []any{"evalsha", script.Digest, 2, key, key + ":" + name, count.used, terms, ttl})
+			batch = append(batch,
+				[]any{"evalsha", script.Digest, 2, key, key + ":" + name, count.used, terms, ttl, isForever})
 			if len(batch) < redisclient.ItemsPerSync {
 				return nil
 			}

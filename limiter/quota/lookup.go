@@ -14,8 +14,15 @@ const earlierCallsPause = 2 * time.Millisecond
 
 // Reading is what a caller has used of a quota in the current period.
 type Reading struct {
-	Used     int // in tokens
-	ResetsAt time.Time
+	Used     int       // in tokens
+	ResetsAt time.Time // is zero for a lifetime
+}
+
+func (c *counter) reading(used int) Reading {
+	if c.period.IsLifetime() {
+		return Reading{Used: used}
+	}
+	return Reading{Used: used, ResetsAt: c.period.End}
 }
 
 // Read returns the usage of each bucket, or [limiter.ErrUsageUnknown] if Redis is configured but does not reply in
@@ -51,7 +58,7 @@ func (s *Set) Read(buckets []limiter.Bucket) ([]Reading, error) {
 	readings := make([]Reading, len(buckets))
 	for i := range read.items {
 		counter := read.items[i].counter
-		readings[i] = Reading{Used: counter.confirmed(), ResetsAt: counter.period.End}
+		readings[i] = counter.reading(counter.confirmed())
 	}
 	return readings, nil
 }
@@ -68,7 +75,7 @@ func (s *Set) readLocally(buckets []limiter.Bucket, v view) ([]Reading, error) {
 	readings := make([]Reading, len(buckets))
 	for i, b := range buckets {
 		counter := s.peekLocked(b, v)
-		readings[i] = Reading{Used: max(counter.known(), 0), ResetsAt: counter.period.End}
+		readings[i] = counter.reading(max(counter.known(), 0))
 	}
 	return readings, nil
 }
@@ -141,7 +148,12 @@ func (s *Set) State(b limiter.Bucket) (limiter.BucketState, error) {
 		if err != nil {
 			return limiter.BucketState{}, err
 		}
-		return newBucketState(b.Limit, readings[0].Used, readings[0].ResetsAt.Sub(v.date)), nil
+
+		resetAfter := readings[0].ResetsAt.Sub(v.date)
+		if b.Limit.Window == limiter.Lifetime {
+			resetAfter = limiter.Never
+		}
+		return newBucketState(b.Limit, readings[0].Used, resetAfter), nil
 	}
 	if v.Local {
 		return limiter.BucketState{}, limiter.ErrUsageUnknown

@@ -168,11 +168,12 @@ func (s *Set) replayBatch(batch []replay) (firstErr error) {
 // more, it leaves out all that they can have charged, so that nothing is billed twice.
 func (r replay) args(now time.Time) scriptArgs {
 	args := scriptArgs{
-		TTL:      int(r.ExpiresAt.Sub(now) / time.Second),
-		Report:   r.Tokens,
-		Taken:    r.Taken,
-		Refunded: r.Refunded,
-		Receipt:  receiptArgs{ID: callID(r.LastCall + 1), IsSaved: true, IsReplay: true},
+		TTL:       int(r.ExpiresAt.Sub(now) / time.Second),
+		IsForever: r.IsForever,
+		Report:    r.Tokens,
+		Taken:     r.Taken,
+		Refunded:  r.Refunded,
+		Receipt:   receiptArgs{ID: callID(r.LastCall + 1), IsSaved: true, IsReplay: true},
 	}
 	if r.TermsAt != 0 {
 		args.Terms = termsArgs{Terms: Terms{Plan: r.Plan, Quota: r.Quota, Claimed: r.Claimed}, At: r.TermsAt}

@@ -268,13 +268,16 @@ func (s *Set) addRow(change *ledger.Change, group ledger.RowGroup) (hasRoom bool
 	return true, nil
 }
 
-// hasInventedKeys reports whether strangers can add callers to a quota. A quota by user or claim counts its anonymous
-// callers by address, with the same scope and "ip:" before its ID.
+// hasInventedKeys reports whether strangers can add callers to a quota.
 func hasInventedKeys(l *limiter.Limit) bool {
-	return !limiter.IsCustomerScope(l.Scope) || strings.HasPrefix(l.ID, "ip:")
+	return !limiter.IsCustomerScope(l.Scope) || isOfAnonymous(l.ID)
 }
 
-// expiryOf returns until when the count of c is kept, as in Redis. The store must be locked.
+// isOfAnonymous reports whether a limit counts the anonymous callers of a quota by user or claim. It counts them by
+// address, with the same scope and "ip:" before its ID.
+func isOfAnonymous(limitID string) bool { return strings.HasPrefix(limitID, "ip:") }
+
+// expiryOf returns until when the disk keeps the count of c. The store must be locked.
 func expiryOf(c *counter) time.Time { return c.period.End.Add(retention(c.limit) + expiryMargin) }
 
 // noteSaved records what the disk has for a counter.

@@ -33,6 +33,8 @@ func StoredIDs(ctx context.Context, redis *redisclient.Client) (map[StoredID]boo
 // windowOfPeriod returns the window that a result of [periodName] belongs to.
 func windowOfPeriod(name string) string {
 	switch {
+	case name == limiter.Lifetime:
+		return limiter.Lifetime
 	case strings.Contains(name, "W"):
 		return limiter.Week
 	case strings.Count(name, "-") == 1:

@@ -232,6 +232,11 @@ func (s *Set) recordOfLocked(c *counter) *ledger.Unsent {
 		Quota:     request.terms.Quota,
 		Claimed:   request.terms.Claimed,
 	}
+	if c.period.IsLifetime() {
+		date := s.redisTime(s.now())
+		usage.ExpiresAt = date.Add(c.timeToLive(date)).UTC()
+		usage.IsForever = neverExpires(c.limit.ID, c.period.Name)
+	}
 	if request.at != 0 {
 		usage.TermsAt = s.redisTime(request.at).UnixMicro()
 	}

@@ -25,6 +25,9 @@ type Unsent struct {
 	ExpiresAt time.Time `json:"expires_at"`
 	Tokens    int       `json:"tokens"` // negative for a refund; as if none of FailedCalls had run
 
+	// IsForever means that the count never expires. ExpiresAt then applies only to the record and to its receipts.
+	IsForever bool `json:"forever,omitzero"`
+
 	// These are the totals in the last reply from Redis.
 	Taken    int `json:"taken,omitzero"`
 	Refunded int `json:"refunded,omitzero"`
