@@ -66,6 +66,7 @@ type Meter struct {
 	root    field
 	sums    [][]*field // the alternatives
 	markers markers
+	split   *split // is nil until [Meter.EnableSplit]
 	format  Format
 	markLen int // how much of a byte order mark was skipped; all of it, once there can be none
 

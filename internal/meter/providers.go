@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// LLMTokens is the expression for all input and output tokens in the responses of language models.
+// LLMTokens is the expression for all input and output tokens in the responses of language models. A path
+// that is added here also belongs in splitInput or splitOutput, unless it is a total.
 const LLMTokens = openAITokens + "|" + geminiTokens + "|" + anthropicTokens + "|" + bedrockTokens + "|" + cohereTokens
 
 const (
