@@ -485,7 +485,7 @@ func TestInvalidLimits(t *testing.T) {
 	f(`{rps: 5, cost_from: "json:a+"}`, ".cost_from: must be one of")
 	f(`{rps: 5, cost_from: "json:a | b"}`, ".cost_from: must be one of")
 	f(`{rps: 5, cost_from: llm_tokens, number_from: "claim:n"}`, ".cost: must be set with llm_tokens")
-	f(`{rps: 5, cost_from: "json:"}`, ".cost_from: must be one of llm_tokens, "+
+	f(`{rps: 5, cost_from: "json:"}`, ".cost_from: must be one of llm_tokens, llm_input_tokens, llm_output_tokens, "+
 		"json:PATH such as json:usage.total_tokens or json:in+out|total, header:NAME, bytes, ms, "+
 		`status:CODES such as status:401,403, got "json:"`)
 

@@ -52,9 +52,9 @@ type RateLimit struct {
 
 	// Cost is the number of tokens that each request takes. For the default, see [RateLimit.Tokens].
 	Cost int `yaml:"cost" is:"automatic"`
-	// CostFrom says where to read the real cost of a request from its response: llm_tokens, json:PATH, header:NAME,
-	// bytes or ms. Until the response arrives, Cost tokens are reserved as an estimate. With status:401,403, only
-	// requests that fail with one of these codes cost something.
+	// CostFrom says where to read the real cost of a request from its response: llm_tokens, llm_input_tokens,
+	// llm_output_tokens, json:PATH, header:NAME, bytes or ms. Until the response arrives, Cost tokens are reserved as
+	// an estimate. With status:401,403, only requests that fail with one of these codes cost something.
 	CostFrom string `yaml:"cost_from"`
 	// BlockS is how many seconds a client is locked out after Burst failed requests. It needs cost_from: status:CODES.
 	BlockS int `yaml:"block_s"`
@@ -202,7 +202,7 @@ func (l *RateLimit) canReject() bool { return !l.Shadow && !l.isUnlimitedForAll(
 
 // Tokens returns the cost of a request.
 func (l *RateLimit) Tokens() int {
-	if l.Cost != 0 || l.CostFrom != LLMTokens {
+	if l.Cost != 0 || !IsLLMCost(l.CostFrom) {
 		return max(l.Cost, 1)
 	}
 
@@ -412,15 +412,24 @@ func (l *RateLimit) validateKind() error {
 	)
 }
 
-// LLMTokens is the value of cost_from for the usage that language models report.
-const LLMTokens = "llm_tokens"
+// These are the values of cost_from for the usage that language models report: all of it, and its two parts.
+const (
+	LLMTokens       = "llm_tokens"
+	LLMInputTokens  = "llm_input_tokens"
+	LLMOutputTokens = "llm_output_tokens"
+)
+
+// IsLLMCost reports whether a value of cost_from counts tokens of a language model.
+func IsLLMCost(from string) bool {
+	return from == LLMTokens || from == LLMInputTokens || from == LLMOutputTokens
+}
 
 // validateCost checks cost_from, and the keys that go with a limit that counts failures.
 func (l *RateLimit) validateCost() error {
 	from, name, _ := strings.Cut(l.CostFrom, ":")
 	valid := false
 	switch from {
-	case "", "bytes", "ms", LLMTokens:
+	case "", "bytes", "ms", LLMTokens, LLMInputTokens, LLMOutputTokens:
 		valid = l.CostFrom == from
 	case "header":
 		valid = httptoken.IsValid(name)
@@ -434,10 +443,11 @@ func (l *RateLimit) validateCost() error {
 	countsFailures := l.FailureCodes() != nil
 	hasOtherNumbers := len(l.ByPlan) > 0 || l.NumberFrom != ""
 	return errors.Join(
-		check.If(l.CostFrom == LLMTokens && l.Cost == 0 && hasOtherNumbers, "cost", "must be set with llm_tokens "+
-			"and by_plan or number_from, such as 1000, because no default suits all their numbers, got none"),
-		check.If(!valid, "cost_from", "must be one of llm_tokens, json:PATH such as json:usage.total_tokens or "+
-			"json:in+out|total, header:NAME, bytes, ms, status:CODES such as status:401,403, got %q", l.CostFrom),
+		check.If(IsLLMCost(l.CostFrom) && l.Cost == 0 && hasOtherNumbers, "cost", "must be set with %s and by_plan "+
+			"or number_from, such as 1000, because no default suits all their numbers, got none", l.CostFrom),
+		check.If(!valid, "cost_from", "must be one of llm_tokens, llm_input_tokens, llm_output_tokens, "+
+			"json:PATH such as json:usage.total_tokens or json:in+out|total, header:NAME, bytes, ms, "+
+			"status:CODES such as status:401,403, got %q", l.CostFrom),
 		check.If(l.BlockS < 0 || l.BlockS > maxBlockS, "block_s", "must be from 0 to %d, got %d", maxBlockS, l.BlockS),
 		check.If(l.BlockS != 0 && (!isRate || !countsFailures || l.WaitMS != 0), "block_s",
 			"needs a rate and cost_from: status:CODES, and must not be used together with wait_ms, got %d", l.BlockS),

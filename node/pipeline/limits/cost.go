@@ -23,7 +23,7 @@ func (r *Reservations) HasCostInBody() bool {
 
 // HasLLMTokens reports whether a limit counts the tokens of a language model.
 func (r *Reservations) HasLLMTokens() bool {
-	return slices.ContainsFunc(r.allowances, func(a Allowance) bool { return a.rule.CostFrom == config.LLMTokens })
+	return slices.ContainsFunc(r.allowances, func(a Allowance) bool { return config.IsLLMCost(a.rule.CostFrom) })
 }
 
 // ReadCosts sets up a meter for each cost_from of the request's limits, and reads the costs from the response's headers

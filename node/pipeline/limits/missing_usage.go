@@ -19,7 +19,7 @@ type missingUsage struct {
 	responses *prometheus.CounterVec
 
 	mu     sync.Mutex
-	latest map[string]time.Time // by the label of each route with llm_tokens: the latest such response, or zero
+	latest map[string]time.Time // by the label of each route that counts tokens: the latest such response, or zero
 }
 
 func newMissingUsage(reg prometheus.Registerer) *missingUsage {
@@ -30,7 +30,7 @@ func newMissingUsage(reg prometheus.Registerer) *missingUsage {
 	}
 }
 
-// retain sets the labels of the routes with llm_tokens, and deletes what is recorded for all others.
+// retain sets the labels of the routes that count a language model's tokens, and deletes the records of all others.
 func (m *missingUsage) retain(routes []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

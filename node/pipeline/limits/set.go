@@ -33,7 +33,7 @@ type Set struct {
 	names    map[string]bool   // see [config.Config.LimitNames]
 	ids      assignedIDs
 
-	llmRoutes []string // the labels of the routes that a limit with llm_tokens can apply to
+	llmRoutes []string // the labels of the routes on which a limit can count the tokens of a language model
 }
 
 // common is the part of a [Set] that all its routes use. A stream keeps its [Route] alive after a reload, so this part
@@ -136,7 +136,7 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 		}
 	}
 
-	countsTokens := func(l *Limit) bool { return l.CostFrom == config.LLMTokens }
+	countsTokens := func(l *Limit) bool { return config.IsLLMCost(l.CostFrom) }
 	if slices.ContainsFunc(r.All, countsTokens) || slices.ContainsFunc(r.OfPlans, countsTokens) {
 		s.llmRoutes = append(s.llmRoutes, r.label)
 	}

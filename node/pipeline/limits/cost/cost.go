@@ -4,7 +4,7 @@
 // A client must not be able to make a request cheaper, for example by disconnecting before the cost is reported. So a
 // missing cost is unknown instead of 0, and the tokens of a language model are then estimated.
 //
-// Its tests are in tests/node/limits and tests/node/virtual.
+// Most of its tests are in tests/node/limits and tests/node/virtual.
 package cost
 
 import (
@@ -28,9 +28,10 @@ const maxHeaderCost = 1 << 40
 
 // IsInBody reports whether a value of cost_from finds the cost in the body of the response. That body must be complete
 // and uncompressed.
-func IsInBody(from string) bool { return from == config.LLMTokens || strings.HasPrefix(from, "json:") }
+func IsInBody(from string) bool { return config.IsLLMCost(from) || strings.HasPrefix(from, "json:") }
 
-// Meters read the costs in one response. Limits with the same cost_from share a meter. The zero value has none.
+// Meters read the costs in one response. Limits with the same cost_from share a meter, and so do all that count
+// the tokens of a language model. The zero value has none.
 type Meters []costMeter
 
 // costMeter finds the real cost of a request in a header or in the body of its response.
@@ -43,14 +44,32 @@ type costMeter struct {
 	isMedia  bool         // the body is audio, an image or a video
 
 	headerTokens int // the tokens that a language model has reported in headers
+	headerOutput int // how many of headerTokens are output
 }
 
 // Add sets up the meter for a value of cost_from, unless there is one, and lets it read the headers of the response.
 func (m *Meters) Add(from string, resp *fasthttp.Response) {
-	if m.index(from) >= 0 {
-		return
+	i := m.index(from)
+	if i < 0 {
+		i = len(*m)
+		*m = append(*m, newCostMeter(meterName(from), resp))
 	}
 
+	isPart := from == config.LLMInputTokens || from == config.LLMOutputTokens
+	if c := (*m)[i]; isPart && c.json != nil {
+		c.json.EnableSplit()
+	}
+}
+
+// meterName returns the [costMeter.from] of the meter that serves a value of cost_from.
+func meterName(from string) string {
+	if config.IsLLMCost(from) {
+		return config.LLMTokens
+	}
+	return from
+}
+
+func newCostMeter(from string, resp *fasthttp.Response) costMeter {
 	c := costMeter{from: from}
 	source, name, _ := strings.Cut(from, ":")
 	switch source {
@@ -58,16 +77,17 @@ func (m *Meters) Add(from string, resp *fasthttp.Response) {
 		c.readHeader(resp, name)
 	case config.LLMTokens:
 		c.watchBody(resp, meter.LLMTokens)
-		c.headerTokens = bedrockTokens(&resp.Header)
+		c.headerTokens, c.headerOutput = bedrockTokens(&resp.Header)
 	case "json":
 		c.watchBody(resp, name)
 	}
-	*m = append(*m, c)
+	return c
 }
 
 // index returns the index of the meter for a value of cost_from, or -1.
 func (m Meters) index(from string) int {
-	return slices.IndexFunc(m, func(c costMeter) bool { return c.from == from })
+	name := meterName(from)
+	return slices.IndexFunc(m, func(c costMeter) bool { return c.from == name })
 }
 
 // readHeader takes the cost from a response header, and rounds it up.
@@ -169,13 +189,26 @@ func (m Meters) Cost(from string, baseCost int, ex *Exchange) Cost {
 
 	hasTimedOut := ex.Err != nil && ex.Status == fasthttp.StatusGatewayTimeout
 	hasGivenUp := errors.Is(ex.Err, context.Canceled) || hasTimedOut
-	if from == config.LLMTokens && (ex.Status < fasthttp.StatusBadRequest || hasGivenUp) {
-		return c.llmCost(baseCost, ex, hasGivenUp)
+	isLLM := config.IsLLMCost(from)
+	if isLLM && (ex.Status < fasthttp.StatusBadRequest || hasGivenUp) {
+		return c.part(from, c.llmCost(baseCost, ex, hasGivenUp), ex)
 	}
 
 	// Upstreams report no cost with an error, so such a request is free. If the gateway or the client has given up, the
 	// cost is unknown.
 	isUpstreamError := ex.Err == nil && ex.Status >= fasthttp.StatusBadRequest
 	isKnown := (c.known || isUpstreamError) && c.value >= 0
-	return Cost{Tokens: c.value, IsKnown: isKnown, IsEstimate: !isKnown}
+	cost := Cost{Tokens: c.value, IsKnown: isKnown, IsEstimate: !isKnown}
+	if !isLLM {
+		return cost
+	}
+
+	// Of an error, only the usage in the body counts.
+	c.headerTokens = 0
+	c.headerOutput = 0
+	usage := llmUsage{Cost: cost, basis: reportedUsage}
+	if !isKnown {
+		usage.basis = noResponse
+	}
+	return c.part(from, usage, ex)
 }

@@ -27,33 +27,43 @@ const (
 	maxEstimatedCosts = 100
 )
 
-// bedrockTokens returns the tokens that Bedrock's InvokeModel reports in headers, or 0. Its body has the format of the
-// model's vendor, which may have no usage. The input excludes cached tokens.
-func bedrockTokens(header *fasthttp.ResponseHeader) (tokens int) {
+// bedrockTokens returns the tokens that Bedrock's InvokeModel reports in headers, or 0, and how many of them are
+// output. Its body has the format of the model's vendor, which may have no usage. The input excludes cached tokens.
+func bedrockTokens(header *fasthttp.ResponseHeader) (tokens, output int) {
+	const outputHeader = "X-Amzn-Bedrock-Output-Token-Count"
 	for _, name := range []string{
 		"X-Amzn-Bedrock-Input-Token-Count",
-		"X-Amzn-Bedrock-Output-Token-Count",
+		outputHeader,
 		"X-Amzn-Bedrock-Cache-Read-Input-Token-Count",
 		"X-Amzn-Bedrock-Cache-Write-Input-Token-Count",
 	} {
-		if n, err := strconv.ParseUint(string(header.Peek(name)), 10, 32); err == nil {
-			tokens += int(n)
+		n, err := strconv.ParseUint(string(header.Peek(name)), 10, 32)
+		if err != nil {
+			continue
+		}
+
+		tokens += int(n)
+		if name == outputHeader {
+			output = int(n)
 		}
 	}
-	return tokens
+	return tokens, output
 }
+
+// reportedTokens returns the tokens that a language model has reported in the body or in headers, or 0.
+func (c *costMeter) reportedTokens() int { return max(c.value, c.headerTokens) }
 
 // llmCost returns the usage that a language model has reported, or an estimate. baseCost is the cost in the
 // configuration. hasGivenUp means that the client or the gateway has stopped waiting for the response.
 //
 // An estimate is needed because clients can ask for a stream without usage, or disconnect before it arrives, and
 // because providers add formats. Some servers also send zeros instead of no usage.
-func (c *costMeter) llmCost(baseCost int, ex *Exchange, hasGivenUp bool) Cost {
+func (c *costMeter) llmCost(baseCost int, ex *Exchange, hasGivenUp bool) llmUsage {
 	var output meter.Output
 	if c.json != nil {
 		output = c.json.Output()
 	}
-	reported := max(c.value, c.headerTokens)
+	reported := c.reportedTokens()
 	hasStreamError := c.isStream && output.HasError
 
 	maxTokens := int64(maxEstimatedCosts * baseCost)
@@ -67,26 +77,33 @@ func (c *costMeter) llmCost(baseCost int, ex *Exchange, hasGivenUp bool) Cost {
 	hasLongText := output.TextBytes/bytesPerToken > baseCost
 	lacksOutput := hasLongText && c.headerTokens == 0 && c.json.HasOnlyInput()
 
-	estimate := Cost{IsKnown: true, IsEstimate: true}
+	exact := llmUsage{Cost: Cost{Tokens: reported, IsKnown: true}, basis: reportedUsage}
+	estimate := llmUsage{Cost: Cost{IsKnown: true, IsEstimate: true}, response: response}
 	switch {
 	case hasStreamError && !output.HasContent:
-		return Cost{IsKnown: true}
+		return llmUsage{Cost: Cost{IsKnown: true}, basis: freeError}
 	case output.HasEnded && !hasStreamError && reported > 0 && !lacksOutput:
-		return Cost{Tokens: reported, IsKnown: true} // SDKs disconnect after the last event, without waiting for EOF
+		return exact // SDKs disconnect after the last event, without waiting for EOF
 	case hasGivenUp:
+		estimate.basis = noResponse
 		estimate.Tokens = max(reported, prompt)
 	case hasStreamError || ex.IsCutShort:
+		estimate.basis = brokenResponse
 		estimate.Tokens = max(reported, prompt+response) // a broken stream may have reported only its input
 	case lacksOutput:
+		estimate.basis = reportedInput
 		estimate.Tokens = reported + response
 		estimate.IsUsageMissing = true
 	case reported > 0:
-		return Cost{Tokens: reported, IsKnown: true}
+		return exact
 	case !c.expectsUsage(ex):
+		estimate.basis = nothingGenerated
 		estimate.Tokens = baseCost
 	case c.json != nil && c.json.HasOtherUnits():
-		estimate.Tokens = prompt // the model has generated nothing
+		estimate.basis = nothingGenerated
+		estimate.Tokens = prompt
 	default:
+		estimate.basis = missingUsage
 		estimate.Tokens = prompt + response
 		estimate.IsUsageMissing = true
 	}
