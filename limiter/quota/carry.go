@@ -3,6 +3,7 @@ package quota
 import (
 	"context"
 	_ "embed" // the script
+	"encoding/json"
 	"fmt"
 	"slices"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota/history"
 	"github.com/go-api-gateway-pro/gateway/limiter/quota/ledger"
 )
 
@@ -92,47 +94,103 @@ func (s *Set) repeatUntilDone(step func() error) bool {
 	}
 }
 
+// carryArgs is the argument of carry.lua, which gets it as JSON.
+type carryArgs struct {
+	Tokens    int
+	Terms     string // " AT QUOTA CLAIMED PLAN"
+	TTL       int    // see [scriptArgs]
+	IsForever bool
+
+	Rows       history.Rows `json:",omitempty"`
+	HistoryTTL int
+}
+
+// MarshalBinary encodes the arguments as JSON. go-redis calls it when it writes the command.
+func (a carryArgs) MarshalBinary() ([]byte, error) { return json.Marshal(a) }
+
 // sendTables adds the counts of all tables that have not expired to Redis. It is idempotent for each name.
 func (s *Set) sendTables(counts *ledger.Ledger, name string) error {
-	script := redisclient.NewScript(carryScript)
+	now := s.redisTime(s.now())
+	historyDays := daysOnDisk(counts)
 
-	var batch [][]any
-	send := func() error {
-		err := s.runCarryScripts(script, batch)
-		batch = batch[:0]
-		return err
+	argsByTable := map[ledger.Table]carryArgs{}
+	for table, expiresAt := range counts.Tables() {
+		ttl := int(expiresAt.Sub(now) / time.Second)
+		isHistory := table.Month != ""
+		table.Month = ""
+
+		args := argsByTable[table]
+		switch {
+		case isHistory:
+			args.HistoryTTL = max(args.HistoryTTL, ttl)
+		case table.Period == limiter.Lifetime:
+			args.TTL = int(lifetimeRetention / time.Second)
+			args.IsForever = neverExpires(table.LimitID, table.Period)
+		default:
+			args.TTL = ttl
+		}
+		argsByTable[table] = args
 	}
 
-	for table, expiresAt := range counts.Tables() {
-		ttl := int(expiresAt.Sub(s.redisTime(s.now())) / time.Second)
-		if ttl <= 0 {
+	for table, args := range argsByTable {
+		if args.TTL <= 0 {
 			continue
 		}
-		if table.Period == limiter.Lifetime {
-			ttl = int(lifetimeRetention / time.Second)
+		if args.HistoryTTL <= 0 {
+			delete(historyDays, table)
 		}
-		isForever := neverExpires(table.LimitID, table.Period)
-
-		err := counts.Each(table, func(key, value string) error {
-			count, err := parseCount(value)
-			if err != nil {
-				return err
-			}
-
-			key = s.prefix + key
-			terms := fmt.Sprintf(" 0 %d %d %s", count.terms.Quota, count.terms.Claimed, count.terms.Plan)
-			batch = append(batch,
-				[]any{"evalsha", script.Digest, 2, key, key + ":" + name, count.used, terms, ttl, isForever})
-			if len(batch) < redisclient.ItemsPerSync {
-				return nil
-			}
-			return send()
-		})
-		if err != nil {
+		if err := s.sendTable(counts, name, table, args, historyDays[table]); err != nil {
 			return err
 		}
 	}
-	return send()
+	return nil
+}
+
+// sendTable adds the counts of one table to Redis, with their history on these days. common has their expiry.
+func (s *Set) sendTable(
+	counts *ledger.Ledger, name string, table ledger.Table, common carryArgs, days []history.Day,
+) error {
+	// The histories cannot be read while the table is.
+	values := map[string]string{}
+	err := counts.Each(table, func(key, value string) error {
+		values[key] = value
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	script := redisclient.NewScript(historyScript + carryScript)
+	var batch [][]any
+	batchRows := 0
+
+	for key, value := range values {
+		count, err := parseCount(value)
+		if err != nil {
+			return err
+		}
+
+		args := common
+		args.Tokens = count.used
+		args.Terms = fmt.Sprintf(" 0 %d %d %s", count.terms.Quota, count.terms.Claimed, count.terms.Plan)
+		if args.Rows, err = readDays(counts, table, key, days); err != nil {
+			return err
+		}
+
+		key = s.prefix + key
+		batch = append(batch, []any{"evalsha", script.Digest, 3, key, key + ":" + name, historyKeyOf(key), args})
+		batchRows += len(args.Rows)
+		if len(batch) < redisclient.ItemsPerSync && batchRows < fieldsPerRead {
+			continue
+		}
+
+		if err := s.runCarryScripts(script, batch); err != nil {
+			return err
+		}
+		batch = batch[:0]
+		batchRows = 0
+	}
+	return s.runCarryScripts(script, batch)
 }
 
 // runCarryScripts sends commands for carry.lua in one write, and returns the first error.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -45,6 +46,12 @@ type disk struct {
 	saves   chan chan<- error // asks for a save, and for its result
 	isFull  chan struct{}     // asks for a save, because a whole batch is waiting
 	stopped chan error        // receives the result of the last save
+
+	// writing is locked while counts are written, so that a reader finds a count and its days in the same state.
+	writing sync.RWMutex
+	// unsavedDays has days of histories, with their counts, until they are written. A failed write may have stored them
+	// all the same, so the next one repeats them instead of adding their changes again. Only saves use it.
+	unsavedDays []ledger.Count
 
 	// The store's lock guards these.
 	saved  map[*counter]savedCount // what the disk has; lacks the counters that are not loaded

@@ -28,7 +28,7 @@ func (s *Set) decideLocallyLocked(c *call, v view) {
 		}
 
 		if c.allowed {
-			it.counter.unreported += it.cost
+			it.counter.add(it.row, it.cost)
 		}
 		s.noteDirtyLocked(it.counter)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota/history"
 )
 
 // earlierCallsPause is the time between two checks whether the calls that a read has overtaken are confirmed.
@@ -88,7 +89,7 @@ func (s *Set) startRead(buckets []limiter.Bucket, v view) *call {
 	read := newCall()
 	for _, b := range buckets {
 		counter := s.peekLocked(b, v)
-		read.items = append(read.items, item{counter: counter, args: counter.startCall(counter.takeUnreported(), 0, v)})
+		read.items = append(read.items, item{counter: counter, args: counter.startCall(counter.takeUnreported(), v)})
 	}
 	return read
 }
@@ -217,12 +218,18 @@ func (s *Set) startRefund(b limiter.Bucket, n int, v view) (*call, error) {
 
 	// Store the counter, so that this node can restore the refund if Redis loses data.
 	it := item{counter: s.useLocked(b, v)}
+	row := it.counter.rowOf(limiter.Bucket{Limit: b.Limit}, v) // is on no route
+
 	if v.hasRedis {
 		// The unreported usage stays for the next call, because this one is not repeated.
-		it.args = it.counter.startCall(-n, 0, v)
+		refund := change{report: -n}
+		if row != "" && n != 0 {
+			refund.reportRows = history.Rows{row: -n}
+		}
+		it.args = it.counter.startCall(refund, v)
 		it.args.isAtMostOnce = true
 	} else {
-		it.counter.unreported -= min(n, it.counter.known())
+		it.counter.add(row, -min(n, it.counter.known()))
 		s.noteDirtyLocked(it.counter)
 	}
 	return &call{items: []item{it}}, nil

@@ -192,6 +192,13 @@ func (r replay) args(now time.Time) scriptArgs {
 	if args.Receipt.IsPartial {
 		args.Report -= min(r.InDoubt-r.SavedInDoubt, max(r.Tokens, 0))
 	}
+
+	if h := r.History; h != nil && h.ExpiresAt.Sub(now) >= time.Second {
+		args.History = historyArgs{Day: h.Day, TTL: int(h.ExpiresAt.Sub(now).Seconds()), key: historyKeyOf(r.key)}
+		if !args.Receipt.IsPartial { // nobody knows which rows the rest belongs to
+			args.History.Report = h.Rows
+		}
+	}
 	return args
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota/history"
 	"github.com/go-api-gateway-pro/gateway/limiter/quota/ledger"
 )
 
@@ -27,6 +28,8 @@ const (
 // UseQuotas tells the Set which quotas are configured. Call it before they are first checked. If the counts are on the
 // disk, it waits until a crash would be noticed in their periods, see package ledger.
 func (s *Set) UseQuotas(quotas []*limiter.Limit) {
+	s.noteRetention(quotas)
+
 	if s.disk == nil {
 		if len(quotas) > 0 {
 			s.noteRedis()
@@ -48,7 +51,7 @@ func (s *Set) UseQuotas(quotas []*limiter.Limit) {
 // noteChangeLocked makes the next save write the counter, unless it is known to equal the count on the disk.
 func (s *Set) noteChangeLocked(c *counter) {
 	if _, isLoaded := s.disk.saved[c]; isLoaded {
-		c.unreported = min(max(c.unreported, 0), limiter.MaxQuota) // as in quota.lua
+		s.capUsageLocked(c)
 		if !s.differsFromDiskLocked(c) {
 			return
 		}
@@ -64,11 +67,26 @@ func (s *Set) noteChangeLocked(c *counter) {
 	}
 }
 
+// capUsageLocked keeps the usage of a loaded counter from 0 to the maximum, as quota.lua does.
+func (s *Set) capUsageLocked(c *counter) {
+	excess := c.unreported - min(max(c.unreported, 0), limiter.MaxQuota)
+	if excess == 0 {
+		return
+	}
+
+	var row history.RowID
+	if c.history != nil {
+		row = history.NewRowID(c.period.dayAt(s.redisTime(s.now())), "", "")
+	}
+	c.add(row, -excess)
+}
+
 // differsFromDiskLocked reports whether a loaded counter has something to save. The terms of a caller who has used
 // nothing are not worth a write, because anybody can cause requests that are rejected.
 func (s *Set) differsFromDiskLocked(c *counter) bool {
 	saved := s.disk.saved[c]
-	return c.unreported != saved.used || (saved.used > 0 && c.lastRequest.terms != saved.terms)
+	hasNewTerms := saved.used > 0 && c.lastRequest.terms != saved.terms
+	return c.unreported != saved.used || hasNewTerms || c.history.hasUnreported()
 }
 
 // saveUntilClosed is the only goroutine that writes to the ledger.
@@ -99,7 +117,7 @@ func (s *Set) saveUntilClosed() {
 
 		if err == nil {
 			s.closeOldPeriods()
-			err = s.disk.ledger.Expire(s.redisTime(s.now()))
+			err = s.expireTables()
 		}
 
 		switch {
@@ -163,8 +181,10 @@ func (s *Set) saveLast() error {
 // save writes the dirty counters and the open periods. What it cannot write stays dirty.
 func (s *Set) save() error {
 	dirty := s.dirtyCounters()
-	if len(dirty) == 0 {
-		return s.disk.ledger.Save(s.startChange())
+	if len(dirty) == 0 || len(s.disk.unsavedDays) > 0 {
+		if err := s.saveWithDays(s.startChange()); err != nil {
+			return err
+		}
 	}
 
 	// A count that cannot be read must not keep the others from being saved.
@@ -207,6 +227,10 @@ func (s *Set) saveBatch(counters []*counter) error {
 		current := savedCount{used: c.unreported, terms: c.lastRequest.terms}
 		count := ledger.Count{Table: tableOf(c), Key: c.key, ExpiresAt: expiryOf(c)}
 		group, isBounded := rowGroupOf(c)
+		var taken takenRows
+		if isLoaded && isDirty {
+			taken = s.takeRowsToSaveLocked(c) // only a counter that is not bounded has any
+		}
 		s.mu.Unlock()
 
 		if !isLoaded || !isDirty {
@@ -229,9 +253,13 @@ func (s *Set) saveBatch(counters []*counter) error {
 		written[c] = current
 		count.Value = current.format()
 		change.Counts = append(change.Counts, count)
+
+		if err := s.prepareDays(c, count, taken); err != nil {
+			return err
+		}
 	}
 
-	if err := s.disk.ledger.Save(change); err != nil {
+	if err := s.saveWithDays(change); err != nil {
 		return err
 	}
 

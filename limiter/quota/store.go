@@ -3,6 +3,7 @@ package quota
 import (
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -34,10 +35,12 @@ type store struct {
 	counters  *fairmap.Map[*counter] // by key, and grouped by the ID of the limit
 	dirty     map[*counter]struct{}  // the counters to sync or to save, see [Set.noteDirtyLocked]
 	failing   map[*counter]struct{}  // the counters whose last call has failed
-	estimates map[*counter]int       // the tokens that running requests with CostFrom have reserved
+	estimates map[account]int        // the tokens that running requests with CostFrom have reserved
 	dropped   map[string]bool        // the names of the periods for which usage or a refund was dropped
 	periods   map[calendar]*Period   // the current periods, because computing one takes longer than a check
 	key       []byte                 // the buffer for [Set.keyLocked]
+
+	pendingRows int // in the histories of all counters; see maxPendingRows
 }
 
 // calendar is what the periods of a quota depend on.
@@ -48,7 +51,7 @@ func (s *store) initStore() {
 	s.counters = fairmap.New[*counter]()
 	s.dirty = map[*counter]struct{}{}
 	s.failing = map[*counter]struct{}{}
-	s.estimates = map[*counter]int{}
+	s.estimates = map[account]int{}
 	s.dropped = map[string]bool{}
 	s.periods = map[calendar]*Period{}
 }
@@ -73,6 +76,21 @@ func (s *Set) keyLocked(b limiter.Bucket, period *Period) []byte {
 	s.key = append(s.key, period.Name...)
 	s.key = append(s.key, countSuffix...)
 	return s.key
+}
+
+// countName is what the key of a count consists of.
+type countName struct{ limitID, caller, period string }
+
+// parseCountKey undoes [Set.keyLocked].
+func parseCountKey(prefix, key string) (_ countName, isCount bool) {
+	bucket, isBucket := strings.CutPrefix(strings.TrimSuffix(key, countSuffix), prefix+"{")
+
+	// The caller can contain any character, but [limiter.AppendKey] has escaped the colons in the ID.
+	escapedID, rest, _ := strings.Cut(bucket, ":")
+	caller, period, hasPeriod := strings.CutLast(rest, ":")
+	limitID := strings.ReplaceAll(strings.ReplaceAll(escapedID, "%3A", ":"), "%25", "%")
+
+	return countName{limitID: limitID, caller: caller, period: period}, isBucket && hasPeriod
 }
 
 // useLocked returns the counter of a bucket in the current period, and adds it if it is new. Call [Set.trimLocked]
@@ -126,6 +144,7 @@ func (s *Set) newCounter(key []byte, limit *limiter.Limit, period *Period) *coun
 func (s *store) addLocked(c *counter) {
 	s.counters.Add(c.limit.ID, c.key, c)
 	c.isStored = true
+	s.pendingRows += c.history.size()
 }
 
 // currentLocked returns the stored counter with the key of c, which may have been evicted while a request was running.
@@ -209,6 +228,7 @@ func (s *Set) noteEvictionLocked(c *counter) {
 	}
 
 	c.isStored = false
+	s.pendingRows -= c.history.size()
 	delete(s.dirty, c)
 	delete(s.failing, c)
 }

@@ -14,14 +14,9 @@ type StoredID struct{ ID, Window string }
 // StoredIDs returns the quotas that have a count in any period. It scans all keys of Redis.
 func StoredIDs(ctx context.Context, redis *redisclient.Client) (map[StoredID]bool, error) {
 	found := map[StoredID]bool{}
-	unescape := strings.NewReplacer("%3A", ":", "%25", "%")
-
-	// A key is PREFIX{LIMIT_ID:CALLER:PERIOD}:count, see [Set.keyLocked].
 	note := func(key string) (toRead []string) {
-		bucket, isCount := strings.CutPrefix(strings.TrimSuffix(key, countSuffix), redis.Prefix+"{")
-		escapedID, rest, _ := strings.Cut(bucket, ":")
-		if _, period, hasPeriod := strings.CutLast(rest, ":"); isCount && hasPeriod {
-			found[StoredID{ID: unescape.Replace(escapedID), Window: windowOfPeriod(period)}] = true
+		if name, isCount := parseCountKey(redis.Prefix, key); isCount {
+			found[StoredID{ID: name.limitID, Window: windowOfPeriod(name.period)}] = true
 		}
 		return nil
 	}

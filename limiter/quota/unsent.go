@@ -202,7 +202,7 @@ func (s *Set) collectUnsent(includesDirty bool) (changes map[string]*ledger.Unse
 		c := s.counters.Get([]byte(key))
 
 		switch {
-		case c == nil, !c.isMisstatedInRedis() && c.reporting == 0:
+		case c == nil, !c.isMisstatedInRedis() && c.reporting == 0 && c.history.size() == 0:
 			changes[key] = nil
 
 		case c.receipts.hasCallInProgress():
@@ -232,8 +232,16 @@ func (s *Set) recordOfLocked(c *counter) *ledger.Unsent {
 		Quota:     request.terms.Quota,
 		Claimed:   request.terms.Claimed,
 	}
+
+	date := s.redisTime(s.now())
+	if args := c.historyArgs(date); args.key != "" {
+		usage.History = &ledger.UnsentHistory{
+			Rows:      c.history.unreported(),
+			Day:       args.Day,
+			ExpiresAt: date.Add(time.Duration(args.TTL) * time.Second).UTC(),
+		}
+	}
 	if c.period.IsLifetime() {
-		date := s.redisTime(s.now())
 		usage.ExpiresAt = date.Add(c.timeToLive(date)).UTC()
 		usage.IsForever = neverExpires(c.limit.ID, c.period.Name)
 	}
@@ -255,7 +263,13 @@ func (s *Set) recordOfLocked(c *counter) *ledger.Unsent {
 // isUpToDate reports whether a saved record, which can be nil, needs no update. Other terms alone are not worth a
 // write, because anybody can cause requests that are rejected.
 func isUpToDate(saved *ledger.Unsent, c *counter) bool {
-	return saved != nil && saved.Tokens == c.unreported && callID(saved.LastCall) == c.receipts.last
+	if saved == nil || saved.Tokens != c.unreported || callID(saved.LastCall) != c.receipts.last {
+		return false
+	}
+	if saved.History == nil {
+		return !c.history.hasUnreported()
+	}
+	return maps.Equal(saved.History.Rows, c.history.unreported())
 }
 
 // deleteReplayed deletes the records of the earlier processes, if Redis has them all. The records in spare files

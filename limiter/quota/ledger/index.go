@@ -16,9 +16,6 @@ const (
 
 	// version is that of the index and of the tables that it lists.
 	version = 1
-
-	// lossRetention is how long a loss is kept. A month can be listed for up to 62 days after its start.
-	lossRetention = 65 * 24 * time.Hour
 )
 
 // index describes the counts in a file.

@@ -12,6 +12,11 @@
 // If customers can invent a part of these keys, the table "quota/PERIOD/HASH/rows" has the number of keys of each
 // [Customer], in decimal.
 //
+// The history of these counts is in a table "quota/PERIOD/HASH/MONTH" for each month, such as 2026-12, so that the old
+// days of a lifetime can be dropped. It has the [history.Rows] of each caller and day, as JSON:
+//
+//	{LIMIT:CALLER:PERIOD}:count DAY    {"DAY\tROUTE\tSPLIT": TOKENS}
+//
 // The key "index" of the table "quota" has an [index] as JSON. It lists these tables, and is written in the same
 // transaction as their first counts. A release may add fields to the index that others can ignore. Any other change
 // needs a higher version, which earlier releases refuse to open. The key "redis" of the same table exists if
@@ -26,13 +31,16 @@ package ledger
 
 import (
 	"crypto/sha256"
-	"fmt"
+	"encoding/hex"
 	"maps"
+	"path"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/state"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota/losses"
 )
 
 // File is the part of a [state.File] that a ledger uses.
@@ -43,19 +51,20 @@ type File interface {
 	DropTable(table string) error
 }
 
-// Table identifies the counts of one quota in one period.
+// Table identifies the counts of one quota in one period, or one month of their history.
 type Table struct {
 	LimitID string
 	Period  string // the name, such as 2026-12
+	Month   string // such as 2026-12 for a history, and empty for the counts
 }
 
 // name returns the name of the table in the file.
 func (t Table) name() string {
 	hash := sha256.Sum256([]byte(t.LimitID))
-	return fmt.Sprintf("%s/%s/%x", indexTable, t.Period, hash[:16])
+	return path.Join(indexTable, t.Period, hex.EncodeToString(hash[:16]), t.Month)
 }
 
-// Count is what one caller has used.
+// Count is what one caller has used in a period, or on one day of it.
 type Count struct {
 	Table     Table
 	Key       string
@@ -123,8 +132,12 @@ func (l *Ledger) Each(table Table, visit func(key, value string) error) error {
 // Tables returns all tables, with the times at which they expire.
 func (l *Ledger) Tables() map[Table]time.Time {
 	tables := map[Table]time.Time{}
-	for _, entry := range l.index.Load().Tables {
-		tables[Table{LimitID: entry.LimitID, Period: entry.Period}] = entry.ExpiresAt
+	for name, entry := range l.index.Load().Tables {
+		table := Table{LimitID: entry.LimitID, Period: entry.Period}
+		if month, isHistory := strings.CutPrefix(name, table.name()+"/"); isHistory {
+			table.Month = month
+		}
+		tables[table] = entry.ExpiresAt
 	}
 	return tables
 }
@@ -153,6 +166,9 @@ type Change struct {
 	Open   []string         // the sorted names of all periods that can get counts before the next change
 	Losses []Loss           // their times are set to Now; known losses are ignored
 	Now    time.Time
+
+	// Keep has later expiry times for tables that exist.
+	Keep map[Table]time.Time
 }
 
 // Save writes a change in one transaction, and syncs it. If it changes nothing, nothing is written. After an error,
@@ -165,6 +181,10 @@ func (l *Ledger) Save(change Change) error {
 	}
 	for _, loss := range change.Losses {
 		next.addLoss(loss, change.Now)
+	}
+
+	for table, until := range change.Keep {
+		next.addCount(table.name(), Count{Table: table, ExpiresAt: until})
 	}
 
 	names := map[Table]string{}
@@ -199,7 +219,7 @@ func (l *Ledger) Save(change Change) error {
 // Expire drops the tables and the losses whose time is over.
 func (l *Ledger) Expire(now time.Time) error {
 	next := l.index.Load().clone()
-	next.Losses = slices.DeleteFunc(next.Losses, func(loss Loss) bool { return now.Sub(loss.At) > lossRetention })
+	next.Losses = slices.DeleteFunc(next.Losses, func(loss Loss) bool { return now.Sub(loss.At) > losses.Retention })
 
 	for name, entry := range next.Tables {
 		if now.Before(entry.ExpiresAt) {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/state"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota/history"
 	"github.com/go-api-gateway-pro/gateway/limiter/quota/losses"
 )
 
@@ -27,6 +28,8 @@ type Unsent struct {
 
 	// IsForever means that the count never expires. ExpiresAt then applies only to the record and to its receipts.
 	IsForever bool `json:"forever,omitzero"`
+
+	History *UnsentHistory `json:"history,omitempty"` // nil if the count has none
 
 	// These are the totals in the last reply from Redis.
 	Taken    int `json:"taken,omitzero"`
@@ -51,6 +54,13 @@ type Unsent struct {
 	Quota   int    `json:"quota,omitzero"`
 	Claimed int    `json:"claimed,omitzero"`
 	TermsAt int64  `json:"terms_at,omitzero"`
+}
+
+// UnsentHistory is the part of an [Unsent] for the history of its count.
+type UnsentHistory struct {
+	Rows      history.Rows `json:"rows,omitempty"` // the parts of [Unsent.Tokens]
+	Day       history.Day  `json:"day"`            // of the record
+	ExpiresAt time.Time    `json:"expires_at"`
 }
 
 // Stop says that a process has stopped cleanly, so its [Unsent] records have all that it has not sent.

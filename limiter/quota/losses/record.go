@@ -6,11 +6,16 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
+// Retention is how long a loss is kept: as long as the longest history, and the month before it.
+const Retention = (limiter.MaxHistoryDays + 35) * 24 * time.Hour
+
 const (
-	// retention is how long an entry is kept. A month can be listed for up to 62 days after its start.
-	retention = 65 * 24 * time.Hour
+	// evictionsTime is how long the reading of a server that is no longer seen is kept.
+	evictionsTime = 65 * 24 * time.Hour
 	// tombstoneTime is how long the entry of a node that has sent its usage is kept, to replace older copies.
 	tombstoneTime = 24 * time.Hour
 	// firstStartTime is how long after the markers were set a missing record still means a first start.
@@ -104,9 +109,9 @@ func (r *record) observe(o observation) {
 func (r *record) expire(now time.Time) {
 	maps.DeleteFunc(r.Unsent, func(_ string, entry unsent) bool {
 		age := now.Sub(entry.At)
-		return age > retention || (len(entry.Periods) == 0 && age > tombstoneTime)
+		return age > Retention || (len(entry.Periods) == 0 && age > tombstoneTime)
 	})
-	maps.DeleteFunc(r.Evictions, func(_ string, reading evictions) bool { return now.Sub(reading.At) > retention })
+	maps.DeleteFunc(r.Evictions, func(_ string, reading evictions) bool { return now.Sub(reading.At) > evictionsTime })
 
 	// If there are too many entries, give up the details, but not the warning.
 	if data, _ := json.Marshal(r); len(data) > maxRecordBytes {

@@ -1,0 +1,331 @@
+package quota
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+	"unique"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota/history"
+	"github.com/go-api-gateway-pro/gateway/limiter/quota/ledger"
+)
+
+const (
+	// maxOwnHistories bounds the histories that a node reads for clients at the same time.
+	maxOwnHistories = 4
+	// ownHistoryTimeout bounds such a read, with its wait for the others.
+	ownHistoryTimeout = 5 * time.Second
+)
+
+// ErrTooManyRows means that a history has more rows than [HistoryQuery.MaxRows].
+var ErrTooManyRows = errors.New("the history has too many rows")
+
+// HistoryQuery selects rows of a history.
+type HistoryQuery struct {
+	Quota *limiter.Limit // must have a history
+	Key   string         // the caller, as in [limiter.Bucket]; empty for all callers
+
+	// From and To are the first and the last day. By default, To is today, and From is the first day of its period.
+	From, To history.Day
+	// The rows are summed over what is not set here.
+	ByDay, ByRoute, BySplit bool
+
+	MaxRows int
+}
+
+// History is what callers have used on some days.
+type History struct {
+	// From and To are the days of the query, without those that have expired or lie in the future.
+	From, To history.Day
+	Rows     []Row // in the order of their fields; without those that are 0
+
+	Accuracy
+}
+
+// Row is what a caller has used on a day, on a route, and with a split.
+//
+// The usage that a period has beyond its rows is a row without any of these. It belongs to the first day of the period.
+// An operator's refund has a day but no route, and is negative.
+type Row struct {
+	Key   string // see [CallerUsage]
+	Day   history.Day
+	Route string
+	Split string
+	Used  int // in tokens
+}
+
+// storedHistory is what Redis or the state file has for one count.
+type storedHistory struct {
+	rows       history.Rows
+	withoutDay int // the count minus the sum of its rows
+}
+
+// countRef names a stored count whose history is read.
+type countRef struct {
+	caller string
+	period *Period
+}
+
+// ListHistory returns the rows of a history for an operator. The error is a [check.FieldError] if none of the days is
+// kept, and wraps [ErrTooManyRows] if the rows do not fit.
+func (s *Set) ListHistory(ctx context.Context, query HistoryQuery) (History, error) {
+	listing, err := newHistoryListing(query, s.redisTime(s.now()))
+	if err != nil {
+		return History{}, err
+	}
+
+	isOfQuota := func(limitID string) bool { return limitID == query.Quota.ID }
+	accuracy, err := s.readStored(ctx, listing.periods, isOfQuota, func() error { return s.readHistories(ctx, listing) })
+	if err != nil {
+		return History{}, err
+	}
+	return History{From: listing.From, To: listing.To, Rows: listing.rows, Accuracy: accuracy}, nil
+}
+
+// ReadOwnHistory is like [Set.ListHistory] for one caller. It is safe to call for clients, because only a few run at a
+// time, and it does not look for faults. Call [Set.Read] first, which reports this node's usage.
+func (s *Set) ReadOwnHistory(ctx context.Context, query HistoryQuery) ([]Row, error) {
+	listing, err := newHistoryListing(query, s.redisTime(s.now()))
+	if err != nil {
+		return nil, err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, ownHistoryTimeout)
+	defer cancel()
+
+	select {
+	case s.ownHistories <- struct{}{}:
+		defer func() { <-s.ownHistories }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+
+	switch {
+	case s.disk != nil:
+		err = s.awaitSave(ctx)
+	case s.redis == nil:
+		err = errNotStored
+	}
+	if err == nil {
+		err = s.readHistories(ctx, listing)
+	}
+	return listing.rows, err
+}
+
+// readHistories adds the histories that a listing asks for, one caller after the other.
+func (s *Set) readHistories(ctx context.Context, listing *historyListing) error {
+	counts, err := s.findCounts(ctx, listing)
+	if err != nil {
+		return err
+	}
+
+	read := s.redisHistories
+	if s.disk != nil {
+		read = s.diskHistories
+	}
+
+	next := 0
+	for stored, err := range read(ctx, listing.Quota, counts) {
+		if err != nil {
+			return err
+		}
+
+		count := counts[next]
+		next++
+		listing.add(count.period, stored)
+
+		isLastOfCaller := next == len(counts) || counts[next].caller != count.caller
+		if isLastOfCaller {
+			listing.finishCaller(count.caller)
+		}
+		if len(listing.rows) > listing.MaxRows {
+			return ErrTooManyRows
+		}
+	}
+	return nil
+}
+
+// findCounts returns the counts that a listing can have, ordered by caller. For all callers, it scans the keys.
+func (s *Set) findCounts(ctx context.Context, listing *historyListing) (counts []countRef, err error) {
+	periods := map[string]*Period{}
+	for i := range listing.periods {
+		periods[listing.periods[i].Name] = &listing.periods[i]
+	}
+
+	if listing.Key != "" {
+		name, _ := parseCountKey("", string(limiter.AppendKey(nil, "", "", listing.Key))+":") // hashes a long key
+		for _, period := range periods {
+			counts = append(counts, countRef{caller: name.caller, period: period})
+		}
+		return counts, nil
+	}
+
+	found := map[countRef]bool{} // a map, because SCAN can return a key twice
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+
+	scan := redisclient.KeyScan{Suffix: countSuffix, Select: func(key string) (toRead []string) {
+		name, isCount := parseCountKey(s.prefix, key)
+		if isCount && name.limitID == listing.Quota.ID && periods[name.period] != nil {
+			found[countRef{caller: unique.Make(name.caller).Value(), period: periods[name.period]}] = true
+		}
+		if len(found) > listing.MaxRows {
+			stop(ErrTooManyRows)
+		}
+		return nil
+	}}
+
+	if s.disk != nil {
+		isScanned := func(t ledger.Table) bool { return t.LimitID == listing.Quota.ID && periods[t.Period] != nil }
+		err = s.scanDisk(ctx, scan, isScanned)
+	} else {
+		err = s.redis.ScanKeys(ctx, scan)
+	}
+	if err = cmp.Or(context.Cause(ctx), err); err != nil {
+		return nil, err
+	}
+
+	byCaller := func(a, b countRef) int { return strings.Compare(a.caller, b.caller) }
+	return slices.SortedFunc(maps.Keys(found), byCaller), nil
+}
+
+// keyOf returns the key of a count, as [Set.keyLocked] does.
+func (s *Set) keyOf(quota *limiter.Limit, count countRef) string {
+	// The caller is hashed already, if it must be.
+	return string(limiter.AppendKey(nil, s.prefix, quota.ID, "")) + count.caller + ":" + count.period.Name + countSuffix
+}
+
+// diskHistories reads the history of each count from the state file.
+func (s *Set) diskHistories(ctx context.Context, l *limiter.Limit, counts []countRef) iter.Seq2[storedHistory, error] {
+	return func(yield func(storedHistory, error) bool) {
+		days := daysOnDisk(s.disk.ledger)
+
+		for _, count := range counts {
+			table := ledger.Table{LimitID: l.ID, Period: count.period.Name}
+
+			var stored storedHistory
+			err := s.disk.read(ctx, func() (err error) {
+				stored, err = s.disk.readHistory(table, s.keyOf(l, count), days[table])
+				return err
+			})
+			if err != nil {
+				yield(storedHistory{}, err) // the read may still be running
+				return
+			}
+			if !yield(stored, nil) {
+				return
+			}
+		}
+	}
+}
+
+// historyListing sums stored histories into the rows of a query.
+type historyListing struct {
+	HistoryQuery // From and To are set
+
+	periods []Period    // those that overlap the days
+	oldest  history.Day // the first day that is kept
+
+	sums map[Row]int // of the current caller; the keys have only a day, a route and a split
+	rows []Row       // of the earlier callers
+}
+
+// newHistoryListing finds the days and the periods of a query.
+func newHistoryListing(query HistoryQuery, now time.Time) (*historyListing, error) {
+	l := query.Quota
+	kept := periodsWithHistory(l, now)
+
+	today := kept[0].dayAt(now)
+	oldest := kept[len(kept)-1].firstDay()
+	if l.Window == limiter.Lifetime {
+		oldest = today - history.Day(l.HistoryDays)
+	}
+
+	to := min(cmp.Or(query.To, today), today)
+	from := query.From
+	if from == 0 {
+		from = new(PeriodAt(l, to.Noon(location(l)))).firstDay()
+	}
+
+	switch {
+	case query.To != 0 && query.From > query.To:
+		return nil, check.Errorf("from", "must not be after to, which is %s, got %s", query.To, query.From)
+	case from > today:
+		return nil, check.Errorf("from", "must be at most %s, which is today in %s, got %s", today, location(l), from)
+	case to < oldest:
+		return nil, check.Errorf("to", "must be at least %s, because earlier days have expired, got %s", oldest, to)
+	}
+
+	query.From = max(from, oldest)
+	query.To = to
+	isOutside := func(p Period) bool { return p.lastDay() < query.From || p.firstDay() > query.To }
+	return &historyListing{
+		HistoryQuery: query,
+		periods:      slices.DeleteFunc(kept, isOutside),
+		oldest:       oldest,
+		sums:         map[Row]int{},
+	}, nil
+}
+
+// add adds the history of one count of the current caller.
+func (l *historyListing) add(period *Period, stored storedHistory) {
+	withoutDay := stored.withoutDay
+
+	for id, used := range stored.rows {
+		day, route, split := id.Parts()
+		day = period.nearestDay(day) // it can be outside, if a reload has changed the time zone
+
+		switch {
+		case day < l.oldest: // of a lifetime, and not deleted yet
+			withoutDay += used
+		case l.From <= day && day <= l.To:
+			l.sums[l.group(day, route, split)] += used
+		}
+	}
+
+	if l.From <= max(period.firstDay(), l.oldest) {
+		l.sums[Row{}] += withoutDay
+	}
+}
+
+// group returns the row into which the query sums a stored one.
+func (l *historyListing) group(day history.Day, route, split string) (row Row) {
+	if l.ByDay {
+		row.Day = day
+	}
+	if l.ByRoute {
+		row.Route = route
+	}
+	if l.BySplit {
+		row.Split = split
+	}
+	return row
+}
+
+// finishCaller moves the sums to the rows.
+func (l *historyListing) finishCaller(key string) {
+	first := len(l.rows)
+	for row, used := range l.sums {
+		if used == 0 {
+			continue
+		}
+
+		// Millions of rows have the same few routes and splits, so share these.
+		route := unique.Make(row.Route).Value()
+		split := unique.Make(row.Split).Value()
+		l.rows = append(l.rows, Row{Key: key, Day: row.Day, Route: route, Split: split, Used: used})
+	}
+	clear(l.sums)
+
+	slices.SortFunc(l.rows[first:], func(a, b Row) int {
+		return cmp.Or(cmp.Compare(a.Day, b.Day), cmp.Compare(a.Route, b.Route), cmp.Compare(a.Split, b.Split))
+	})
+}
