@@ -471,8 +471,8 @@ func TestInvalidLimits(t *testing.T) {
 	// Exceptions, quotas and concurrency.
 	f(`{rps: 5, except: [10.0.0.0/99]}`, `.except[0]: must be`)
 	f(`{rps: 5, number_from: rpm}`, `.number_from: must be claim:NAME, got "rpm"`)
-	f(`{quota: 5}`, `.per: must be day, week or month for a quota, got ""`)
-	f(`{quota: 5, per: hour}`, `.per: must be day, week or month for a quota, got "hour"`)
+	f(`{quota: 5}`, `.per: must be day, week, month or lifetime for a quota, got ""`)
+	f(`{quota: 5, per: hour}`, `.per: must be day, week, month or lifetime for a quota, got "hour"`)
 	f(`{quota: 5, per: day, time_zone: Europe/Berlim}`,
 		`.time_zone: must be an IANA time zone, such as Europe/Berlin, got "Europe/Berlim"`)
 	f(`{rps: 5, time_zone: Europe/Berlin}`, `.time_zone: must only be used with quota, got "Europe/Berlin"`)

@@ -14,7 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
-// This file has the checks for the keys that read the JSON body: json:PATH in key_by, if_json and require.json.
+// This file has the checks for the keys that read the JSON body: json:PATH in key_by and split_by, if_json and
+// require.json.
 
 // maxPublicJSONBytes is the largest max_body_bytes that a public route with limits by JSON fields can inherit.
 const maxPublicJSONBytes = 64 << 10
@@ -33,14 +34,19 @@ func (k KeyBy) JSONPaths() (paths []string) {
 func (l *RateLimit) IsConditional() bool { return len(l.IfJSON) > 0 }
 
 // ReadsJSON reports whether the limit can only be checked once the body has been read.
-func (l *RateLimit) ReadsJSON() bool { return l.IsConditional() || len(l.KeyBy.JSONPaths()) > 0 }
+func (l *RateLimit) ReadsJSON() bool {
+	return l.IsConditional() || len(l.requestValues().JSONPaths()) > 0
+}
 
 // jsonKey returns the key because of which a limit reads the body.
 func (l *RateLimit) jsonKey() string {
-	if l.IsConditional() {
+	switch {
+	case l.IsConditional():
 		return "if_json"
+	case len(l.KeyBy.JSONPaths()) > 0:
+		return "key_by"
 	}
-	return "key_by"
+	return "split_by"
 }
 
 // JSONReaderOf returns the reader for all fields that route i uses, or nil if the route does not read the body.
@@ -54,7 +60,7 @@ func (c *Config) JSONReaderOf(i int) (*jsonfield.Reader, error) {
 	}
 	for _, l := range c.commonLimits(i) {
 		conditions = append(conditions, l.config.IfJSON)
-		paths = append(paths, l.config.KeyBy.JSONPaths()...)
+		paths = append(paths, l.config.requestValues().JSONPaths()...)
 	}
 	return jsonfield.NewReader(conditions, paths...)
 }
@@ -131,6 +137,9 @@ func (l *RateLimit) validateRepeated(earlier limitAt) error {
 			earlier.path)
 	case !reflect.DeepEqual(l.Limit(""), other.Limit("")):
 		return nil // [Config.validateLimitNames] reports the real mistake
+	case l.SplitBy != other.SplitBy:
+		return check.Errorf("split_by", "must be %q as in %s, which has the same name, got %q",
+			other.SplitBy, earlier.path, l.SplitBy)
 	}
 
 	hides := func(a, b *RateLimit) bool {

@@ -22,7 +22,7 @@ func (c *Config) LimitClaims() []string {
 	}
 
 	for _, l := range c.allLimits() {
-		for _, key := range append(slices.Clone(l.config.KeyBy), l.config.NumberFrom) {
+		for _, key := range append(slices.Clone(l.config.requestValues()), l.config.NumberFrom) {
 			name, isClaim := strings.CutPrefix(key, limiter.ScopeClaim+":")
 			if isClaim && !slices.Contains(names, name) {
 				names = append(names, name)
@@ -208,7 +208,7 @@ func (c *Config) validateLimitNames() error {
 		if known, ok := first[name]; name != "" && ok && !reflect.DeepEqual(known, limit) {
 			errs = append(errs, check.Errorf(l.path+".name",
 				"must not be shared with a limit that has different settings, got %q; "+
-					"only cost, except and if_json may differ", name))
+					"only cost, except, if_json and split_by may differ", name))
 			continue
 		}
 		first[name] = limit

@@ -33,7 +33,7 @@ const MaxLimits = 8
 // RateLimit configures a limit of one of three kinds:
 //
 //   - A token bucket gets RPS tokens per second, or Rate tokens per Per, and holds at most Burst.
-//   - A quota allows Quota tokens in each calendar day, week or month. An unlimited one only counts them.
+//   - A quota allows Quota tokens in each calendar day, week or month, or in all. An unlimited one only counts them.
 //   - Concurrency is the number of requests that can be in progress at the same time.
 type RateLimit struct {
 	KeyBy       KeyBy `yaml:"key_by" is:"single"`
@@ -42,11 +42,15 @@ type RateLimit struct {
 	Quota       int   `yaml:"quota" is:"amount unlimited placeholder" zero:"to only count, write unlimited; for no limit, write off instead of the section"`
 	Concurrency int   `yaml:"concurrency" is:"amount placeholder"`
 
-	// Per is the period. For a rate, it is second (the default), minute, hour or day. For a quota, it is day, week or
-	// month.
+	// Per is the period. For a rate, it is second (the default), minute, hour or day. For a quota, it is day, week,
+	// month or lifetime.
 	Per string `yaml:"per"`
 	// TimeZone says where the days of a quota begin, such as Europe/Berlin. The default is UTC.
 	TimeZone string `yaml:"time_zone"`
+	// HistoryDays is for how many days a quota keeps each caller's usage by day and route.
+	HistoryDays int `yaml:"history_days" is:"automatic" zero:"for no history, leave the key out"`
+	// SplitBy is a request value or json:PATH by which that history is divided too.
+	SplitBy string `yaml:"split_by"`
 	// Burst is the capacity of the token bucket. If it is 0, the capacity equals RPS or Rate.
 	Burst int `yaml:"burst" is:"automatic placeholder"`
 
@@ -108,6 +112,11 @@ func (k KeyBy) validate() error {
 	return nil
 }
 
+// isOfCustomers reports whether each key is a user or a claim, so that no client can invent a bucket.
+func (k KeyBy) isOfCustomers() bool {
+	return !slices.ContainsFunc(k, func(key string) bool { return !limiter.IsCustomerScope(KeyBy{key}.Scope()) })
+}
+
 // Scope returns user or claim if such a key is anywhere in the list, so that the order does not decide whether a bucket
 // belongs to a customer. Otherwise it returns the kind of the first key: global, ip or header. All other request
 // values, such as cookies and JSON fields, count as header, because clients choose them freely too.
@@ -160,6 +169,7 @@ func (l *RateLimit) Limit(owner string) limiter.Limit {
 			limit.IsUnlimited = true
 		}
 		limit.Window = l.Per
+		limit.HistoryDays = l.HistoryDays
 		limit.TimeZone, _ = location(l.TimeZone)
 	case l.Concurrency != 0:
 		limit.Kind = limiter.Concurrency
@@ -244,13 +254,21 @@ func (l *RateLimit) String() string {
 	case l.AllowsNothing:
 		return fmt.Sprintf("0 %s%s", what, forEach)
 	case limit.IsUnlimited:
-		return fmt.Sprintf("unlimited %s in each calendar %s%s", what, l.Per, forEach)
+		return fmt.Sprintf("unlimited %s %s%s", what, l.window(), forEach)
 	case limit.Kind == limiter.Quota:
-		return fmt.Sprintf("%d %s in each calendar %s%s", limit.Capacity, what, l.Per, forEach)
+		return fmt.Sprintf("%d %s %s%s", limit.Capacity, what, l.window(), forEach)
 	case limit.Kind == limiter.Concurrency:
 		return fmt.Sprintf("%d concurrent requests%s", limit.Capacity, forEach)
 	}
 	return fmt.Sprintf("%d %s per %s%s, burst %d", limit.Rate, what, l.unit(), forEach, limit.Capacity)
+}
+
+// window describes the period of a quota.
+func (l *RateLimit) window() string {
+	if l.Per == limiter.Lifetime {
+		return "in total"
+	}
+	return "in each calendar " + l.Per
 }
 
 // Settings formats the keys that decide when the limit rejects a request, as in "{key_by: user, rps: 100, burst: 150}".
@@ -338,6 +356,7 @@ func (l *RateLimit) Validate() error {
 	errs := []error{
 		l.validateKind(),
 		l.validateCost(),
+		l.validateHistory(),
 		check.If(l.NumberFrom != "" && numberFrom.Kind != reqvalue.Claim,
 			"number_from", "must be claim:NAME, got %q", l.NumberFrom),
 		exceptErr,
@@ -367,6 +386,9 @@ func (l *RateLimit) Validate() error {
 
 	neverRejects := l.isUnlimitedForAll()
 	errs = append(errs,
+		check.If(limit.Window == limiter.Lifetime && !l.KeyBy.isOfCustomers() && limit.Scope != limiter.ScopeGlobal,
+			"key_by", "must be user, claim:NAME, a list of these, or global with per: lifetime, because clients "+
+				"could invent any number of other keys, whose counts would never expire, got %q", l.KeyBy.String()),
 		check.If(neverRejects && l.OnRedisDown != "", "on_redis_down",
 			"must not be used with quota: unlimited, which admits every request, got %q", l.OnRedisDown),
 		check.If(neverRejects && l.Shadow, "shadow",
