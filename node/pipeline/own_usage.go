@@ -5,6 +5,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
@@ -25,7 +26,10 @@ func (req *request) respondWithUsage() error {
 		return problem.Forbidden.Because("%s needs a user", req.route.Setting("respond.usage"))
 	}
 
-	usage, err := req.limits.OwnUsage(req.snapshot.Limits, req.route.Config.Respond.Usage)
+	parameter := func(name string) string { return req.readValue(reqvalue.Name{Kind: reqvalue.Query, Field: name}) }
+	history := limits.HistoryQuery{From: parameter("from"), To: parameter("to"), By: parameter("by")}
+
+	usage, err := req.limits.OwnUsage(req.snapshot.Limits, req.route.Config.Respond.Usage, history)
 	if err != nil {
 		return err
 	}

@@ -57,6 +57,7 @@ var (
 	AmbiguousPath        = define(400, "ambiguous-path", "Some servers would use this request for another route.")
 	BadRequest           = define(400, "bad-request", "The request is malformed.")
 	BadJSON              = define(400, "bad-json", "The request must have its fields once, in one valid JSON object in the body.")
+	BadUsageQuery        = define(400, "bad-usage-query", "The parameter by must list day, route or split. The parameters from and to must be recent dates such as 2026-11-30, with at most 50000 rows between them.")
 	BadDestination       = define(400, "bad-destination", "The destination is outside the part of the server that the request is for.")
 	Trailers             = define(400, "trailers", "Trailers in requests are not supported.")
 	AmbiguousCredentials = define(400, "ambiguous-credentials", "The request has several credentials of the same kind.")
@@ -100,6 +101,16 @@ var AmbiguousSuffix = &Problem{
 	Status: AmbiguousPath.Status,
 	Code:   AmbiguousPath.Code,
 	Title:  "Some servers would ignore the suffix of this path, so it needs a route of its own.",
+}
+
+// CreditUsedUp is [QuotaExceeded] for a quota that never resets. It has the same code, so that clients which handle a
+// used-up quota handle it too.
+//
+//nolint:gochecknoglobals // a constant
+var CreditUsedUp = &Problem{
+	Status: QuotaExceeded.Status,
+	Code:   QuotaExceeded.Code,
+	Title:  "The credit is used up.",
 }
 
 // CodeRejected is the code of an error for which a middleware has chosen the status and the title.

@@ -36,6 +36,7 @@ type Limit struct {
 	first *Limit
 
 	keys            []key
+	split           *key              // split_by, or nil
 	cost            int               // of one request, in tokens
 	numberClaim     int               // the index in [Set.Claims] of the claim in number_from, or -1
 	except          clientip.Networks // the clients that are exempt
@@ -51,12 +52,18 @@ type Limit struct {
 	shadowName     string       // see [Limit.ShadowName]
 }
 
-// key is one element of key_by.
+// key is one element of key_by, or split_by.
 type key struct {
 	reqvalue.Name
 
 	scope    string // such as [limiter.ScopeUser]
 	isSecret bool   // the value can contain credentials
+}
+
+// newKey compiles a key that package config has checked.
+func newKey(text string) key {
+	name, _ := reqvalue.ParseKey(text) // "global" gives the zero Name
+	return key{Name: name, scope: config.KeyBy{text}.Scope(), isSecret: isSecret(name)}
 }
 
 // Values gives limits access to the headers, query parameters and other values of a [Caller]'s request.
@@ -97,13 +104,16 @@ func newLimit(id, path string, c *config.RateLimit, claims []string) *Limit {
 	l.except, _ = clientip.ParseNetworks("except", c.Except) // package config has checked it
 
 	for _, text := range c.KeyBy {
-		name, _ := reqvalue.ParseKey(text) // "global" gives the zero Name
-		l.keys = append(l.keys, key{Name: name, scope: config.KeyBy{text}.Scope(), isSecret: isSecret(name)})
+		l.keys = append(l.keys, newKey(text))
+	}
+	if c.SplitBy != "" {
+		l.split = new(newKey(c.SplitBy))
 	}
 	l.CustomerParts = customerParts(l.keys)
 
 	l.byIP = l.Limit
 	l.byIP.ID = "ip:" + l.ID
+	l.byIP.HistoryDays = 0 // strangers can invent addresses
 
 	if l.Shadow {
 		l.shadowName = strings.Join([]string{l.ID, c.Settings(), c.DescribeByPlan()}, " ")
@@ -305,6 +315,9 @@ func (r *Reservations) removeRepeatedKeysOf(l *Limit) {
 		if k := &l.keys[i]; k.scope == limiter.ScopeHeader {
 			r.caller.Values.RemoveRepeated(k.Name)
 		}
+	}
+	if l.split != nil {
+		r.caller.Values.RemoveRepeated(l.split.Name)
 	}
 }
 

@@ -173,14 +173,14 @@ func (s *Set) LookUpAll(caller Identity) (all []Lookup) {
 
 // parseAddress returns the bucket key of an address. An IPv6 address is counted with its network, so text can also be
 // that network, such as 2001:db8::/64.
-func (s *Set) parseAddress(text string) (bucketKey string, ok bool) {
+func (c *common) parseAddress(text string) (bucketKey string, ok bool) {
 	host, bits, isNetwork := strings.Cut(text, "/")
 	ip, err := netip.ParseAddr(host)
 	if err != nil {
 		return "", false
 	}
 
-	bucketKey = s.addresses.LimitKey(ip)
+	bucketKey = c.addresses.LimitKey(ip)
 
 	return bucketKey, !isNetwork || strings.HasSuffix(bucketKey, "/"+bits)
 }

@@ -56,6 +56,8 @@ type Route struct {
 
 	common *common
 	label  string
+	// inHistory is the label as the rows of a history have it.
+	inHistory string
 
 	// clientKeys are the headers and other client-controlled values that a limit in All or OfPlans uses as a key.
 	// See [Reservations.RemoveRepeatedKeys].
@@ -106,6 +108,7 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 	r := &Route{
 		common:        s.common,
 		label:         c.Label(),
+		inHistory:     quoteIfUnprintable(c.Label()),
 		failedAuth:    builtInLimit(failedAuthRPS),
 		errFailedAuth: errFailedAuth,
 	}
@@ -195,7 +198,12 @@ func (s *Set) makeNameUnique(l *Limit, others []*Limit) {
 // clientKeys returns the client-controlled request values that these limits use as keys.
 func clientKeys(limits []*Limit) (names []reqvalue.Name) {
 	for _, l := range limits {
-		for _, k := range l.keys {
+		keys := l.keys
+		if l.split != nil {
+			keys = append(slices.Clone(keys), *l.split)
+		}
+
+		for _, k := range keys {
 			if k.scope == limiter.ScopeHeader && !slices.Contains(names, k.Name) {
 				names = append(names, k.Name)
 			}
