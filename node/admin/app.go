@@ -78,6 +78,7 @@ func (s *Server) newApp() *fiber.App {
 	app.Post("/cluster/breakers", operator, s.override)
 	app.Post("/limits/:name", operator, s.refundLimit)
 	app.Get("/limits/:name/usage", operator, s.oneListingAtATime, s.listUsage)
+	app.Get("/limits/:name/history", operator, s.oneExportAtATime, s.listHistory)
 	app.Post("/blocks", operator, s.waitForStart, s.addBlock)
 	app.Delete("/blocks", operator, s.waitForStart, s.requireLoaded, s.deleteBlock)
 	app.Post("/overrides", operator, s.waitForStart, s.requireLoaded, s.setOverride)

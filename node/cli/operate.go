@@ -27,6 +27,7 @@ type bucketState struct {
 	Capacity, Remaining json.Number // empty if they are unlimited or unknown
 	Unlimited           bool
 	ResetS              time.Duration `json:"reset_s"`
+	NeverResets         bool          `json:"never_resets"`
 	Warning             string
 	Override            *exceptions.Terms
 	Block               *exceptions.Exception
@@ -42,9 +43,14 @@ func (a *app) describeBucket(b bucketState) []string {
 		capacity = "unlimited"
 	}
 
+	resetIn := (b.ResetS * time.Second).String()
+	if b.NeverResets {
+		resetIn = "never"
+	}
+
 	lines := []string{
 		"LIMIT\tKEY\tUSED\tCAPACITY\tREMAINING\tRESET IN\tPLAN",
-		row(b.Limit, b.Key, b.Used, capacity, b.Remaining, b.ResetS*time.Second, b.Plan),
+		row(b.Limit, b.Key, b.Used, capacity, b.Remaining, resetIn, b.Plan),
 	}
 	if b.Override != nil {
 		lines = append(lines, "", row("override: "+b.Override.String()))
@@ -73,6 +79,7 @@ func (a *app) limitsCommand() *cobra.Command {
 		a.listCommand("list", "List all limits", "NAME\tOF\tKEY BY\tALLOWS", listLimits),
 		a.showLimitCommand(),
 		a.usageCommand(),
+		a.historyCommand(),
 		a.setLimitCommand(),
 		a.unsetLimitCommand(),
 		a.listOverridesCommand(),
