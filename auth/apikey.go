@@ -157,7 +157,15 @@ func (v *Verifier) newAPIKeys(keys []APIKey) (apiKeyring, error) {
 
 func (v *Verifier) principalOfKey(k APIKey) (Principal, error) {
 	first := v.issuers[0] // its forward_claims and user_claim apply to API keys too
-	return v.principalOf(k.claims(first.userClaim), first, APIKeyIssuer)
+	claims := k.claims(first.userClaim)
+
+	p, err := v.principalOf(claims, first, APIKeyIssuer)
+	if err != nil {
+		return Principal{}, err
+	}
+
+	v.keepClaims(&p, claims, v.ClaimSetOfKey(k))
+	return p, nil
 }
 
 // HasAPIKeys reports whether there may be an API key, either in the configuration or in the store.

@@ -189,7 +189,7 @@ func (e *cacheEntry) size() int {
 func (p Principal) Size() int {
 	const stringBytes = int(unsafe.Sizeof(""))
 
-	size := len(p.User) + len(p.tokenID) + len(p.allClaims) + len(p.requirementsMet)
+	size := len(p.User) + len(p.tokenID) + len(p.allClaims) + len(p.claimSet) + len(p.requirementsMet)
 	for _, h := range p.Headers {
 		size += 2*stringBytes + len(h.Value)
 	}

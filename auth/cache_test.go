@@ -26,6 +26,7 @@ func addUser(c *Cache, user int, claim string) cacheKey {
 			Headers:     []Header{{Name: "X-User-ID", Value: name}},
 			claimValues: []string{strings.Clone(claim)},
 			tokenID:     uuid(),
+			claimSet:    claimSetOf(map[string]any{"iss": "idp", "sub": name, "jti": name, "plan": claim}),
 		},
 		validUntil: toUnixMilli(time.Unix(10, 0)),
 	})

@@ -52,6 +52,7 @@ func (v *Verifier) verifyCertificate(raw []byte) (Principal, error) {
 	if err != nil {
 		return Principal{}, err
 	}
+	v.keepClaims(&p, claims, claimSetOf(claims))
 	p.issuedAt = toUnixMilli(cert.NotBefore)
 
 	v.cache.put(key, cacheEntry{

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/internal/claimset"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
@@ -28,6 +29,8 @@ type Principal struct {
 	requirementsMet []bool    // results for Options.Requirements
 	tokenID         string    // claim jti, or ""
 	issuedAt        unixMilli // claim iat, or zero
+
+	claimSet claimset.Set // all claims, because an operator can block any of them later
 
 	key     *keySecret    // is nil unless the credential is an API key
 	refresh *refreshToken // is nil unless the credential is a refresh token
@@ -101,10 +104,6 @@ func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerNa
 	}
 
 	p := Principal{User: user, Issuer: issuerName}
-	if v.keepsClaims {
-		encoded, _ := json.Marshal(claims) // cannot fail: the claims came from JSON, or are strings
-		p.allClaims = string(encoded)
-	}
 	for _, name := range v.claimNames {
 		claim := findClaim(claims, name)
 		text := forwardedText(claim)
@@ -123,6 +122,16 @@ func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerNa
 		}
 	}
 	return p, nil
+}
+
+// keepClaims stores the claims in a principal, for [Principal.ClaimSet] and [Principal.Claims].
+func (v *Verifier) keepClaims(p *Principal, claims map[string]any, set claimset.Set) {
+	p.claimSet = set
+
+	if v.keepsClaims {
+		encoded, _ := json.Marshal(claims) // cannot fail: the claims came from JSON, or are strings
+		p.allClaims = string(encoded)
+	}
 }
 
 // findClaim returns the claim that a name in the configuration refers to, or nil. A claim with exactly this name takes
@@ -232,8 +241,26 @@ func numberText(number json.Number) string {
 // Identify returns the principal for a user that another service has authenticated. The claims are treated as if the
 // first entry of jwt had issued them. It fails if the user has the prefix of API keys or client certificates.
 func (v *Verifier) Identify(user string, claims map[string]string) (Principal, error) {
+	p, all, err := v.identify(user, claims)
+	if err != nil {
+		return Principal{}, err
+	}
+
+	v.keepClaims(&p, all, v.ClaimSetOfUser(user, claims))
+	return p, nil
+}
+
+// IdentifyAfterMiddleware is like [Verifier.Identify], but the result has neither [Principal.Claims] nor a
+// [Principal.ClaimSet]. It runs for each request, when the middleware has finished and the blocks have been checked.
+func (v *Verifier) IdentifyAfterMiddleware(user string, claims map[string]string) (Principal, error) {
+	p, _, err := v.identify(user, claims)
+	return p, err
+}
+
+// identify also returns the claims that a token for the user would have.
+func (v *Verifier) identify(user string, claims map[string]string) (Principal, map[string]any, error) {
 	if isReservedUser(user) {
-		return Principal{}, errReservedUser
+		return Principal{}, nil, errReservedUser
 	}
 
 	settings := v.issuers[0]
@@ -245,7 +272,8 @@ func (v *Verifier) Identify(user string, claims map[string]string) (Principal, e
 
 	const noIssuer = ""
 
-	return v.principalOf(all, settings, noIssuer)
+	p, err := v.principalOf(all, settings, noIssuer)
+	return p, all, err
 }
 
 // HeaderProblem returns why a header cannot carry a claim, or "".

@@ -46,6 +46,7 @@ func TestForwardedClaimsBecomeHeaders(t *testing.T) {
 			{"X-VIP", "false"},
 		},
 	}
+	got.claimSet = "" // see TestClaimSetOfAToken
 	if diff := cmp.Diff(want, got, cmp.AllowUnexported(Principal{})); diff != "" {
 		t.Errorf("the principal differs (-want +got):\n%s", diff)
 	}

@@ -306,6 +306,7 @@ func (v *Verifier) principalOfToken(header, claims map[string]any, from *issuer)
 		return Principal{}, err
 	}
 
+	v.keepClaims(&p, claims, claimSetOf(claims))
 	v.markRefreshToken(&p, header, claims)
 
 	p.tokenID, _ = scalarText(claims["jti"]) // some issuers write a number

@@ -8,6 +8,9 @@ import (
 )
 
 // encodeSubject returns a key of the replicated map. Each field is separate, so a user called 192.0.2.1 is no address.
+//
+// Only the block of a claim has the last two fields. So other keys are equal in all releases, and a release that does
+// not know claims passes such a block on without applying it.
 func encodeSubject(s Subject) string {
 	network, _ := s.Network.MarshalText() // never fails, and is empty if there is no network
 
@@ -15,6 +18,10 @@ func encodeSubject(s Subject) string {
 	out = wire.AppendBytes(out, s.User)
 	out = wire.AppendBytes(out, s.Limit)
 	out = wire.AppendBytes(out, s.Key)
+	if s.Claim != "" {
+		out = wire.AppendBytes(out, s.Claim)
+		out = wire.AppendBytes(out, s.Value)
+	}
 	return string(out)
 }
 
@@ -26,6 +33,12 @@ func decodeSubject(key string) (s Subject, ok bool) {
 	s.User = string(r.Bytes())
 	s.Limit = string(r.Bytes())
 	s.Key = string(r.Bytes())
+
+	// After any other subject, further fields are unknown ones.
+	if s == (Subject{}) {
+		s.Claim = string(r.Bytes())
+		s.Value = string(r.Bytes())
+	}
 
 	return s, err == nil && r.Err() == nil && !r.More()
 }

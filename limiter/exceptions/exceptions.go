@@ -1,5 +1,5 @@
-// Package exceptions holds what operators decide about single callers while the cluster runs. A block keeps a user or a
-// network out. An override gives a caller another number in one limit.
+// Package exceptions holds what operators decide about single callers while the cluster runs. A block keeps out a user, a
+// network, or everybody with a claim. An override gives a caller another number in one limit.
 //
 // Both are entries of one replicated map, so requests never wait for the network, and the last writer wins. Every
 // exception expires, because lasting rules belong in the configuration.
@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/claimset"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 )
 
@@ -42,21 +43,26 @@ type Exception struct {
 	Terms
 }
 
-// Subject is whom an exception is for. A block has either Network or User. An override has Limit and Key.
+// Subject is whom an exception is for. A block has Network, or User, or Claim and Value. An override has Limit and
+// Key.
 type Subject struct {
 	Network netip.Prefix `json:"address,omitzero"` // has no bits set beyond its length
 	User    string       `json:"user,omitempty"`
+	Claim   string       `json:"claim,omitempty"` // the name of a claim, as in the configuration
+	Value   string       `json:"value,omitempty"` // what that claim is, or contains if it is a list
 	Limit   string       `json:"limit,omitempty"` // the name of a limit, or its ID if it has none
 	Key     string       `json:"key,omitempty"`   // the key of the caller's bucket
 }
 
-// String returns "address NETWORK", "user NAME" or "LIMIT KEY".
+// String returns "address NETWORK", "user NAME", "claim NAME=VALUE" or "LIMIT KEY".
 func (s Subject) String() string {
 	switch {
 	case s.Network.IsValid():
 		return "address " + s.Network.String()
 	case s.User != "":
 		return "user " + s.User
+	case s.Claim != "":
+		return "claim " + s.ClaimText()
 	}
 	return s.Limit + " " + s.Key
 }
@@ -73,6 +79,9 @@ type Terms struct {
 	Until time.Time `json:"until"` // is stored in whole seconds
 	By    string    `json:"by"`    // the administrator who has set it
 }
+
+// isInEffect reports whether the exception has not expired.
+func (t *Terms) isInEffect(now time.Time) bool { return t.Until.After(now) }
 
 // HasSameNumber reports whether two overrides allow the same.
 func (t Terms) HasSameNumber(other Terms) bool {
@@ -100,9 +109,11 @@ type List struct {
 	shared *replicated.Map
 
 	hasEntries atomic.Bool  // avoids the lock while there are none
+	hasClaims  atomic.Bool  // avoids the lock while no claim is blocked
 	mu         sync.RWMutex // guards the fields below, whose entries may have expired
 	networks   networkTable
 	users      map[string]*Terms
+	claims     map[claimset.Hash]claimBlock
 	overrides  map[bucket]*Terms
 }
 
@@ -115,6 +126,7 @@ func New(group *replicated.Group) *List {
 		now:       group.Now,
 		networks:  networkTable{terms: map[netip.Prefix]*Terms{}},
 		users:     map[string]*Terms{},
+		claims:    map[claimset.Hash]claimBlock{},
 		overrides: map[bucket]*Terms{},
 	}
 	l.shared = group.NewMap(replicated.MapOptions{Name: "exceptions", Capacity: MaxEntries, OnChange: l.index})
@@ -137,10 +149,16 @@ func (l *List) index(entry replicated.Entry) {
 		l.networks.setOrDelete(subject.Network, terms)
 	case subject.User != "":
 		setOrDelete(l.users, subject.User, terms)
+	case subject.Claim != "" && terms == nil:
+		delete(l.claims, claimset.HashOf(subject.Claim, subject.Value))
+	case subject.Claim != "":
+		l.claims[claimset.HashOf(subject.Claim, subject.Value)] = claimBlock{subject.Claim, subject.Value, terms}
 	default:
 		setOrDelete(l.overrides, bucket{subject.Limit, subject.Key}, terms)
 	}
-	l.hasEntries.Store(len(l.networks.terms)+len(l.users)+len(l.overrides) > 0)
+
+	l.hasEntries.Store(len(l.networks.terms)+len(l.users)+len(l.claims)+len(l.overrides) > 0)
+	l.hasClaims.Store(len(l.claims) > 0)
 }
 
 // setOrDelete stores terms under a key, or deletes the key if they are nil.
@@ -194,11 +212,13 @@ func (l *List) Find(s Subject) *Terms {
 		terms = l.networks.terms[s.Network]
 	case s.User != "":
 		terms = l.users[s.User]
+	case s.Claim != "":
+		terms = l.claims[claimset.HashOf(s.Claim, s.Value)].terms
 	default:
 		terms = l.overrides[bucket{s.Limit, s.Key}]
 	}
 
-	if terms == nil || !terms.Until.After(l.now()) {
+	if terms == nil || !terms.isInEffect(l.now()) {
 		return nil
 	}
 	return terms
@@ -214,19 +234,22 @@ func (l *List) FindAddress(ip netip.Addr) (_ Exception, isBlocked bool) {
 	defer l.mu.RUnlock()
 
 	for network, terms := range l.networks.containing(ip) {
-		if terms.Until.After(l.now()) {
+		if terms.isInEffect(l.now()) {
 			return Exception{Subject{Network: network}, *terms}, true
 		}
 	}
 	return Exception{}, false
 }
 
-// Blocks returns the blocks that are in effect, sorted, with users before networks.
+// Blocks returns the blocks that are in effect, sorted: first users, then claims, then networks.
 func (l *List) Blocks() []Exception {
 	l.mu.RLock()
-	all := make([]Exception, 0, len(l.users)+len(l.networks.terms))
+	all := make([]Exception, 0, len(l.users)+len(l.claims)+len(l.networks.terms))
 	for user, terms := range l.users {
 		all = append(all, Exception{Subject{User: user}, *terms})
+	}
+	for _, block := range l.claims {
+		all = append(all, block.exception())
 	}
 	for network, terms := range l.networks.terms {
 		all = append(all, Exception{Subject{Network: network}, *terms})
@@ -251,11 +274,13 @@ func (l *List) Overrides() []Exception {
 // sortUnexpired removes the exceptions that have expired, and sorts the others.
 func (l *List) sortUnexpired(all []Exception) []Exception {
 	now := l.now()
-	all = slices.DeleteFunc(all, func(e Exception) bool { return !e.Until.After(now) })
+	all = slices.DeleteFunc(all, func(e Exception) bool { return !e.isInEffect(now) })
 
 	slices.SortFunc(all, func(a, b Exception) int {
 		return cmp.Or(
 			a.Network.Compare(b.Network),
+			cmp.Compare(a.Claim, b.Claim),
+			cmp.Compare(a.Value, b.Value),
 			cmp.Compare(a.User, b.User),
 			cmp.Compare(a.Limit, b.Limit),
 			cmp.Compare(a.Key, b.Key),

@@ -30,8 +30,10 @@ func network(text string) Subject { return Subject{Network: netip.MustParsePrefi
 func TestExceptionsExpire(t *testing.T) {
 	t.Parallel()
 	list, clock := newTestList()
-	// A block of a network, a block of a user, and an override of a limit.
-	forAMinute := []Subject{network("10.0.0.0/8"), {User: "ann"}, {Limit: "calls", Key: "ann"}}
+	// A block of a network, of a user and of a claim, and an override of a limit.
+	forAMinute := []Subject{
+		network("10.0.0.0/8"), {User: "ann"}, {Claim: "org", Value: "acme"}, {Limit: "calls", Key: "ann"},
+	}
 	for _, subject := range forAMinute {
 		setException(list, subject, time.Minute)
 	}
@@ -162,5 +164,6 @@ func BenchmarkFullList(b *testing.B) {
 
 	f("addresses", func(i int) Subject { return network(fmt.Sprintf("2001:db8:%x:%x::/64", i>>8, i&255)) })
 	f("users", func(i int) Subject { return Subject{User: fmt.Sprintf("%036d", i)} }) // as long as a UUID
+	f("claims", func(i int) Subject { return Subject{Claim: "org", Value: fmt.Sprintf("%036d", i)} })
 	f("overrides", func(i int) Subject { return Subject{Limit: "calls", Key: fmt.Sprintf("%036d", i)} })
 }

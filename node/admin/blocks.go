@@ -14,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/claimset"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
@@ -29,6 +30,8 @@ const (
 type blockedCaller struct {
 	Address string `json:"address"`
 	User    string `json:"user"`
+	Claim   string `json:"claim"`
+	Value   string `json:"value"`
 }
 
 // addBlock responds to POST /blocks.
@@ -56,13 +59,18 @@ func (s *Server) addBlock(c fiber.Ctx) error {
 	if subject.User != "" {
 		response.warn(cmp.Or(s.wrongUserHint(subject.User), s.notAUserHint(c, subject.User)))
 	}
+	if subject.Claim != "" {
+		response.warn(s.wrongBlockedClaimHint(subject))
+	}
 	return response.send(c)
 }
 
 // deleteBlock responds to DELETE /blocks.
 func (s *Server) deleteBlock(c fiber.Ctx) error {
+	const example = `{"address": "203.0.113.0/24"}, {"user": "alice"} or {"claim": "org", "value": "acme"}`
+
 	var request blockedCaller
-	if err := readJSON(c, &request, `{"address": "203.0.113.0/24"} or {"user": "alice"}`); err != nil {
+	if err := readJSON(c, &request, example); err != nil {
 		return err
 	}
 
@@ -72,7 +80,7 @@ func (s *Server) deleteBlock(c fiber.Ctx) error {
 	}
 
 	response, err := s.deleteException(c, audit.Event{Action: audit.DeleteBlock}, subject)
-	hint := s.widerBlockHint(subject.Network)
+	hint := cmp.Or(s.widerBlockHint(subject.Network), s.blockedClaimHint(subject.User))
 	switch {
 	case errors.Is(err, exceptions.ErrNotSet) && hint != "":
 		return withStatus(fiber.StatusNotFound, fmt.Errorf("%w; %s", err, hint))
@@ -86,11 +94,16 @@ func (s *Server) deleteBlock(c fiber.Ctx) error {
 
 // parseBlocked returns the subject of a block. A single IPv6 address stands for its network, as it does in limits.
 func (s *Server) parseBlocked(caller blockedCaller) (exceptions.Subject, error) {
-	if (caller.Address == "") == (caller.User == "") {
-		return exceptions.Subject{}, check.Errorf("address", "exactly one of address and user must be set")
-	}
-	if caller.User != "" {
+	kinds := slices.DeleteFunc([]string{caller.Address, caller.User, caller.Claim + caller.Value},
+		func(field string) bool { return field == "" })
+
+	switch {
+	case len(kinds) != 1:
+		return exceptions.Subject{}, check.Errorf("address", "exactly one of address, user and claim must be set")
+	case caller.User != "":
 		return exceptions.Subject{User: caller.User}, s.checkCallerName("user", caller.User)
+	case caller.Address == "":
+		return exceptions.Subject{Claim: caller.Claim, Value: caller.Value}, s.checkClaim(caller.Claim, caller.Value)
 	}
 
 	text := caller.Address
@@ -104,6 +117,19 @@ func (s *Server) parseBlocked(caller blockedCaller) (exceptions.Subject, error) 
 			"must be an address or a CIDR such as 203.0.113.0/24, got %.50q", text)
 	}
 	return exceptions.Subject{Network: networks[0].Masked()}, nil
+}
+
+// checkClaim returns an error if a claim with this value cannot be blocked.
+func (s *Server) checkClaim(name, value string) error {
+	return cmp.Or(
+		s.checkCallerName("claim", name),
+		s.checkCallerName("value", value),
+		check.If(name == "", "claim", "must be the name of a claim, such as org, got nothing"),
+		check.If(value == "", "value",
+			`must be the value to block, as in {"claim": "org", "value": "acme"}, got nothing`),
+		check.If(claimset.IsTimestamp(name), "claim",
+			"must describe a caller, got the timestamp %s; to refuse single tokens, run gateway revoke", name),
+	)
 }
 
 // checkBlockable returns an error if a block would hit far more clients than intended. network can be the zero value.
@@ -126,10 +152,36 @@ func (s *Server) checkBlockable(network netip.Prefix) error {
 // findBlock returns the block of the caller under whose name an operator has found a bucket, or nil.
 func (s *Server) findBlock(name string, found limits.Lookup) *exceptions.Exception {
 	// A claim is neither a user nor an address.
-	if found.Claim != "" && !strings.HasPrefix(name, revocation.APIKeyUser) {
+	if found.Claim == "" || strings.HasPrefix(name, revocation.APIKeyUser) {
+		if block := s.findUserOrAddressBlock(name); block != nil {
+			return block
+		}
+	}
+
+	claim := exceptions.Subject{Claim: found.Claim, Value: found.Bucket.Key}
+	if terms := s.opts.Exceptions.Find(claim); found.Claim != "" && terms != nil {
+		return &exceptions.Exception{Subject: claim, Terms: *terms}
+	}
+	return s.findClaimBlockOfKey(name)
+}
+
+// findClaimBlockOfKey returns a block of any claim of the API key with the user key:NAME, or nil for any other user.
+func (s *Server) findClaimBlockOfKey(user string) *exceptions.Exception {
+	name, isKey := strings.CutPrefix(user, revocation.APIKeyUser)
+	key, exists := s.opts.Keys.Describe(name)
+	if !isKey || !exists {
 		return nil
 	}
 
+	claims := s.opts.Snapshot().Verifier.ClaimSetOfKey(auth.APIKey{Name: name, Scope: key.Scope, Claims: key.Claims})
+	if block, isBlocked := s.opts.Exceptions.FindClaim(claims); isBlocked {
+		return &block
+	}
+	return nil
+}
+
+// findUserOrAddressBlock returns the block of the user or the address with this name, or nil.
+func (s *Server) findUserOrAddressBlock(name string) *exceptions.Exception {
 	for _, name := range []string{name, auth.PrintableName(name)} {
 		user := exceptions.Subject{User: name}
 		if terms := s.opts.Exceptions.Find(user); terms != nil {
@@ -154,6 +206,29 @@ func (s *Server) widerBlockHint(network netip.Prefix) string {
 	return fmt.Sprintf("the wider network %s is still %s", wider.Network, wider.Terms)
 }
 
+// blockedClaimHint names the block of a claim that keeps out the API key with this user, or returns "".
+func (s *Server) blockedClaimHint(user string) string {
+	block := s.findClaimBlockOfKey(user)
+	if block == nil {
+		return ""
+	}
+	return fmt.Sprintf("the key's %s is still %s", block.Subject, block.Terms)
+}
+
+// wrongBlockedClaimHint returns a hint if the block of a claim probably hits nobody, and otherwise "". It cannot be an
+// error, because a JWT can have any claim.
+func (s *Server) wrongBlockedClaimHint(block exceptions.Subject) string {
+	switch {
+	case block.Claim != strings.TrimSpace(block.Claim) || block.Value != strings.TrimSpace(block.Value):
+		return "the name or the value begins or ends with a space, which a caller's claim must have too"
+	case strings.Contains(block.Value, "*"):
+		return "there are no wildcards, so this blocks only the exact value"
+	case strings.Contains(block.Value, ","):
+		return "this blocks one value with a comma in it; to block several values, add a block for each"
+	}
+	return ""
+}
+
 // notAUserHint returns a hint if a name is an address, or a customer whom limits count by a claim, and otherwise "".
 // Limits accept such names, so an operator may expect that a block of this user has an effect.
 func (s *Server) notAUserHint(c fiber.Ctx, name string) string {
@@ -166,8 +241,8 @@ func (s *Server) notAUserHint(c fiber.Ctx, name string) string {
 	for _, key := range keys {
 		for _, claim := range claims {
 			if key.Claims[claim] == name {
-				return fmt.Sprintf("API keys whose claim %s is %q are not blocked; block each of them, such as %s",
-					claim, name, revocation.APIKeyUser+key.Name)
+				return fmt.Sprintf("API keys whose claim %s is %q are not blocked; %s",
+					claim, name, suggestClaimBlock(claim, name))
 			}
 		}
 	}
@@ -183,9 +258,13 @@ func (s *Server) notAUserHint(c fiber.Ctx, name string) string {
 			break
 		}
 		if state.Used > 0 {
-			return fmt.Sprintf("this blocks only a user with that name, not everybody whose claim %s is %q",
-				found.Claim, name)
+			return fmt.Sprintf("this blocks only a user with that name, not everybody whose claim %s is %q; %s",
+				found.Claim, name, suggestClaimBlock(found.Claim, name))
 		}
 	}
 	return ""
+}
+
+func suggestClaimBlock(claim, value string) string {
+	return "to block them, use --claim " + exceptions.Subject{Claim: claim, Value: value}.ClaimText()
 }

@@ -287,30 +287,32 @@ paths:
     get:
       operationId: listBlocks
       tags: [Blocks]
-      summary: List the blocked users and addresses
+      summary: List the blocked users, claims and addresses
       responses:
         "200":
-          description: All blocks that have not expired, users first
+          description: All blocks that have not expired, in the order users, claims, addresses
           content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Block"}}}}
         "503": {$ref: "#/components/responses/Unavailable"}
         <<: *access
     post:
       operationId: addBlock
       tags: [Blocks]
-      summary: Block a user or an address on all routes for a while
-      description: Replaces an earlier block of the same user or network, even a longer one.
+      summary: Block a user, a claim or an address on all routes for a while
+      description: Replaces an earlier block of the same user, claim or network, even a longer one.
       requestBody:
         required: true
         content:
           application/json:
             schema:
               type: object
-              description: &addressOrUser Has either `address` or `user`
+              description: &oneCaller Has `address`, or `user`, or `claim` and `value`
               required: [for_s]
               properties:
                 <<: &blocked
                   address: {type: string, description: An address or a CIDR}
                   user: {type: string, description: "The API key shop is the user `key:shop`"}
+                  claim: {type: string, description: "The name of a claim, such as `org` or `realm_access.roles`"}
+                  value: {type: string, description: "What the claim is, or contains if it is a list. A number as text"}
                 for_s: {type: integer, minimum: 1, maximum: 31622400}
             example: {address: 203.0.113.0/24, for_s: 3600}
       responses:
@@ -333,7 +335,7 @@ paths:
         required: true
         content:
           application/json:
-            schema: {type: object, description: *addressOrUser, properties: *blocked}
+            schema: {type: object, description: *oneCaller, properties: *blocked}
             example: {address: 203.0.113.0/24}
       responses:
         <<: *blockResponses
@@ -672,7 +674,7 @@ components:
         for_s: {type: integer, description: How long the override lasts. Required unless the state is `auto`.}
     Block:
       type: object
-      description: *addressOrUser
+      description: *oneCaller
       required: [until, by]
       properties:
         <<: *blocked

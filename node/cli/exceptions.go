@@ -1,9 +1,11 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -16,49 +18,92 @@ import (
 func (a *app) blocksCommand() *cobra.Command {
 	list := a.command("list", "List all blocks", apiFlags, func([]string) error {
 		return a.show("/blocks", func(all []exceptions.Exception) []string {
-			lines := []string{"USER\tADDRESS\tUNTIL\tSET BY"}
+			lines := []string{"USER\tCLAIM\tADDRESS\tUNTIL\tSET BY"}
 			for _, block := range all {
-				address, _ := block.Network.MarshalText() // never fails, and is empty for a user
-				lines = append(lines, row(block.User, string(address), block.Until, block.By))
+				address, _ := block.Network.MarshalText() // never fails, and is empty for other blocks
+				lines = append(lines, row(block.User, block.ClaimText(), string(address), block.Until, block.By))
 			}
 			return lines
 		})
 	})
 
-	return group("blocks", "Block users and addresses for a while", a.addBlockCommand(), a.deleteBlockCommand(), list)
+	const short = "Block users, claims and addresses for a while"
+	return group("blocks", short, a.addBlockCommand(), a.deleteBlockCommand(), list)
 }
 
 func (a *app) addBlockCommand() *cobra.Command {
-	var address, user string
+	var caller blockedCaller
 	var hold time.Duration
-	const short = "Block a user or an address, and end its requests in progress"
+	const short = "Block a user, a claim or an address, and end its requests in progress"
 	cmd := a.command("add", short, apiFlags, func([]string) error {
-		body := map[string]any{"address": address, "user": user, "for_s": hold / time.Second}
+		body := caller.fields()
+		body["for_s"] = hold / time.Second
 		return a.changeAndShow(http.MethodPost, "/blocks", body, describeException)
 	})
 
 	cmd.Flags().Var((*durationFlag)(&hold), "for", "how long the block lasts, at most 366d (required)")
 	_ = cmd.MarkFlagRequired("for") // the flag exists
-	return addCallerFlags(cmd, &address, &user)
+	return addCallerFlags(cmd, &caller)
 }
 
 func (a *app) deleteBlockCommand() *cobra.Command {
-	var address, user string
+	var caller blockedCaller
 	cmd := a.command("delete", "End a block", apiFlags, func([]string) error {
-		body := map[string]any{"address": address, "user": user}
+		body := caller.fields()
 		return a.changeAndShow(http.MethodDelete, "/blocks", body, func(e exceptions.Exception) string {
 			return "ended the block of " + e.Subject.String()
 		})
 	})
 
-	return addCallerFlags(cmd, &address, &user)
+	return addCallerFlags(cmd, &caller)
+}
+
+// blockedCaller has the flags that name the caller of a block.
+type blockedCaller struct {
+	address string
+	user    string
+	claim   oneClaimFlag
+}
+
+// fields returns the caller as the body of a request to /blocks. It omits what is not set, because a node of an earlier
+// release refuses fields that it does not know.
+func (c *blockedCaller) fields() map[string]any {
+	if c.claim.name != "" {
+		return map[string]any{"claim": c.claim.name, "value": c.claim.value}
+	}
+	return map[string]any{"address": c.address, "user": c.user}
+}
+
+// oneClaimFlag is a flag with one NAME=VALUE. The name ends at the first equals sign.
+type oneClaimFlag struct{ name, value string }
+
+func (f *oneClaimFlag) String() string {
+	return exceptions.Subject{Claim: f.name, Value: f.value}.ClaimText()
+}
+
+// Type returns the name of the value in the help.
+func (*oneClaimFlag) Type() string { return "NAME=VALUE" }
+
+// Set refuses a second claim, which could mean both claims or either.
+func (f *oneClaimFlag) Set(pair string) error {
+	name, value, _ := strings.Cut(pair, "=")
+	switch {
+	case f.name != "":
+		return errors.New("must be given once; run the command for each claim")
+	case name == "" || value == "":
+		return errors.New("must be NAME=VALUE, such as org=acme")
+	}
+
+	*f = oneClaimFlag{name, value}
+	return nil
 }
 
 // addCallerFlags adds the flags that name the caller of a block, and returns cmd.
-func addCallerFlags(cmd *cobra.Command, address, user *string) *cobra.Command {
-	cmd.Flags().StringVar(address, "address", "", "an `ADDRESS`, or a network such as 203.0.113.0/24")
-	cmd.Flags().StringVar(user, "user", "", "a `USER`; the API key shop is the user key:shop")
-	return requireOneFlag(cmd, "address", "user")
+func addCallerFlags(cmd *cobra.Command, caller *blockedCaller) *cobra.Command {
+	cmd.Flags().StringVar(&caller.address, "address", "", "an `ADDRESS`, or a network such as 203.0.113.0/24")
+	cmd.Flags().StringVar(&caller.user, "user", "", "a `USER`; the API key shop is the user key:shop")
+	cmd.Flags().Var(&caller.claim, "claim", "everybody whose claim has this value, or is a list with it")
+	return requireOneFlag(cmd, "address", "user", "claim")
 }
 
 func describeException(e exceptions.Exception) string {

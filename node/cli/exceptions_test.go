@@ -137,7 +137,7 @@ func TestBlocksOfUsersAndNetworks(t *testing.T) {
 	admin.succeeds("route GET /a --ip 203.0.113.9 --admin "+admin.Admin, `address 203.0.113.0/24 is blocked`+untilAndBy)
 	// The limit login counts by address, so its report names the block of that address.
 	admin.succeeds("limits show login 203.0.113.9", `\naddress 203.0.113.0/24: blocked`+untilAndBy)
-	admin.succeeds("blocks list", `\nkey:shop +- +\S+ +admin.token\n- +203.0.113.0/24 +\S+ +admin.token\n$`)
+	admin.succeeds("blocks list", `\nkey:shop +- +- +\S+ +admin.token\n- +- +203.0.113.0/24 +\S+ +admin.token\n$`)
 
 	// Ending the block of an address does not help while its network is blocked.
 	const wider = `the wider network 203.0.113.0/24 is still blocked`

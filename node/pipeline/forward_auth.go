@@ -85,7 +85,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 	if err := req.admission.CountFor(countedFor); err != nil {
 		return false, err
 	}
-	return false, req.checkUserBlock(req.principal.User)
+	return false, req.checkUserBlock(req.principal.User, req.principal.ClaimSet())
 }
 
 // getAnswer asks the service. An address that is locked out only gets a cached answer, so it cannot make the gateway

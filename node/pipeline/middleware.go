@@ -95,7 +95,7 @@ func (req *request) runMiddleware() (err error) {
 // Next implements [middleware.Gateway]. It runs the remaining steps with what the middleware has changed.
 func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error) {
 	if h.Identity != nil {
-		req.principal, err = req.snapshot.Verifier.Identify(h.Identity.User, h.Identity.Claims)
+		req.principal, err = req.snapshot.Verifier.IdentifyAfterMiddleware(h.Identity.User, h.Identity.Claims)
 		if err != nil {
 			return fmt.Errorf("cannot use the user that a middleware has set: %w", err)
 		}
@@ -120,10 +120,10 @@ func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error)
 }
 
 // CheckUser implements [middleware.Gateway].
-func (req *request) CheckUser(name string) error {
-	err := req.checkUserBlock(name)
+func (req *request) CheckUser(id *middleware.Identity) error {
+	err := req.checkUserBlock(id.User, req.snapshot.Verifier.ClaimSetOfUser(id.User, id.Claims))
 	if err != nil {
-		req.principal = auth.Principal{User: name} // for the access log
+		req.principal = auth.Principal{User: id.User} // for the access log
 		req.outcome.hasFailed = true
 	}
 	return err

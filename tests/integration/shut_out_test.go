@@ -152,7 +152,9 @@ api_keys:
 defaults: {upstream: "${UPSTREAM}", timeout_ms: unlimited}
 routes:
   - {path: "/private/*", auth_required: true}
-  - {path: "/service/*", forward_auth: &service {url: %[2]q, user_header: X-User, request_headers: [X-Name]}}
+  - path: "/service/*"
+    forward_auth: &service
+      {url: %[2]q, user_header: X-User, claims: {org: X-Org}, request_headers: [X-Name, X-Customer]}
   - {path: "/middleware/*", auth_optional: true, middleware: [name_user]}
   - {path: "/public/*"}
 
@@ -163,13 +165,14 @@ routes:
 `
 
 // startShutOutCluster starts two nodes with [shutOutRoutes]. On the routes with the service and with the middleware,
-// the header X-Name names the user.
+// the header X-Name names the user, and X-Customer is its claim org.
 func startShutOutCluster(t *testing.T, redis *harness.Redis, upstream *harness.Upstream) []*harness.Node {
 	service := nodetest.StartAuthService(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-User", r.Header.Get("X-Name"))
+		w.Header().Set("X-Org", r.Header.Get("X-Customer"))
 	})
 	nameUser := func(c fiber.Ctx) error {
-		middleware.SetUser(c, c.Get("X-Name"), nil)
+		middleware.SetUser(c, c.Get("X-Name"), map[string]string{"org": c.Get("X-Customer")})
 		return c.Next()
 	}
 
@@ -260,6 +263,45 @@ func TestShuttingOutACallerEndsItsRequests(t *testing.T) {
 			},
 			wantStatus: 403,
 			wantCause:  "is blocked",
+		},
+		{
+			name:  "a claim of a JWT is blocked",
+			route: "/private/",
+			prepare: func(t *testing.T, nodes []*harness.Node) shutOut {
+				return shutOut{
+					victim:  bearer(t, map[string]any{"org": "acme"}),
+					control: bearer(t, map[string]any{"org": "beta"}),
+					act:     func() { administer(t, nodes[0], "POST /blocks", blockOfAcme) },
+				}
+			},
+			wantStatus: 403,
+			wantCause:  "claim org=acme is blocked",
+		},
+		{
+			name:  "a claim from an authorization service is blocked",
+			route: "/service/",
+			prepare: func(t *testing.T, nodes []*harness.Node) shutOut {
+				return shutOut{
+					victim:  []string{"X-Name", "ann", "X-Customer", "acme"},
+					control: []string{"X-Name", "ann", "X-Customer", "beta"},
+					act:     func() { administer(t, nodes[0], "POST /blocks", blockOfAcme) },
+				}
+			},
+			wantStatus: 403,
+			wantCause:  "claim org=acme is blocked",
+		},
+		{
+			name:  "a claim from a middleware is blocked",
+			route: "/middleware/",
+			prepare: func(t *testing.T, nodes []*harness.Node) shutOut {
+				return shutOut{
+					victim:  []string{"X-Name", "ann", "X-Customer", "acme"},
+					control: []string{"X-Name", "ann", "X-Customer", "beta"},
+					act:     func() { administer(t, nodes[0], "POST /blocks", blockOfAcme) },
+				}
+			},
+			wantStatus: 403,
+			wantCause:  "claim org=acme is blocked",
 		},
 		{
 			name:  "an address is blocked",

@@ -1,11 +1,13 @@
 package callers
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/claimset"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
@@ -34,9 +36,35 @@ func (w *Watcher) CheckUser(name string) error {
 
 	// An operator can know the user by two names.
 	for _, name := range slices.Compact([]string{name, auth.PrintableName(name)}) {
-		user := exceptions.Subject{User: name}
-		if terms := w.blocks.Find(user); terms != nil {
-			return problem.Blocked.Because("%s is %s", user, terms)
+		subject := exceptions.Subject{User: name}
+		if terms := w.blocks.Find(subject); terms != nil {
+			return problem.Blocked.Because("%s is %s", subject, terms)
+		}
+	}
+	return nil
+}
+
+// CheckClaims returns the error for a caller with a claim that an operator has blocked, or nil.
+func (w *Watcher) CheckClaims(claims claimset.Set) error {
+	block, isBlocked := w.blocks.FindClaim(claims)
+	if isBlocked {
+		return problem.Blocked.Because("%s is %s", block.Subject, block.Terms)
+	}
+	return nil
+}
+
+// CheckUsers returns the error for a caller if any user that [Caller.AddUser] has recorded is blocked by now, or nil.
+func (w *Watcher) CheckUsers(c *Caller) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return w.findUserBlock(c.users)
+}
+
+// findUserBlock returns the error for the first user who is blocked by name or by a claim, or nil.
+func (w *Watcher) findUserBlock(users []user) error {
+	for _, u := range users {
+		if err := cmp.Or(w.CheckUser(u.name), w.CheckClaims(u.claims)); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/claimset"
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/limiter/exceptions"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/response"
@@ -59,7 +60,7 @@ type callerState struct {
 	ip         netip.Addr
 	relayedFor []netip.Addr   // see [server.Request.RelayedFor]
 	credential auth.Principal // from the JWT, the API key or the client certificate
-	users      []string       // from the credential, the authorization service and middleware
+	users      []user         // from the credential, the authorization service and middleware
 
 	conn         *server.Conn // is nil unless the caller is being watched
 	isGRPC       bool
@@ -69,6 +70,12 @@ type callerState struct {
 	checks      int   // how often the caller was due to be checked
 	ended       error // an *endedError, once the caller is shut out
 	isBeingTold bool  // the response is the error in ended
+}
+
+// user is one identity of a caller.
+type user struct {
+	name   string
+	claims claimset.Set
 }
 
 //nolint:gochecknoglobals // a pool holds no state
@@ -115,13 +122,13 @@ func (c *Caller) SetCredential(p *auth.Principal) {
 	c.credential = *p
 }
 
-// AddUser records a name of the caller, so that a later block of that name ends the request.
-func (c *Caller) AddUser(name string) {
+// AddUser records an identity of the caller, so that a later block of its name or of a claim ends the request.
+func (c *Caller) AddUser(name string, claims claimset.Set) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	if !slices.Contains(c.users, name) {
-		c.users = append(c.users, name)
+	if u := (user{name, claims}); !slices.Contains(c.users, u) {
+		c.users = append(c.users, u)
 	}
 }
 
@@ -205,10 +212,7 @@ func (w *Watcher) whyShutOut(c *callerState) error {
 	// Use the current configuration instead of the request's own, which had the API keys that were removed.
 	cause = cmp.Or(cause, w.verifier().Recheck(&c.credential))
 
-	for _, name := range c.users {
-		cause = cmp.Or(cause, w.CheckUser(name))
-	}
-	return cause
+	return cmp.Or(cause, w.findUserBlock(c.users))
 }
 
 // endedError is why the gateway has ended a request in progress.

@@ -51,8 +51,8 @@ type Gateway interface {
 	StopBody()
 	// ReserveResponse reserves memory for bytes of the response that a handler has read.
 	ReserveResponse(bytes int) error
-	// CheckUser returns an error if a user whom a middleware has set is blocked.
-	CheckUser(name string) error
+	// CheckUser returns an error if a user whom a middleware has set is blocked, by name or by a claim.
+	CheckUser(id *Identity) error
 	// Next runs the steps after the middleware. It uses the deadline of ctx but ignores its cancellation, because a
 	// handler cancels its context when it returns, and the response may still be streaming then.
 	Next(ctx context.Context, h *Handoff) error
@@ -265,7 +265,7 @@ func (call *Call) checkUser() error {
 		if call.progress != notForwarded {
 			return nil
 		}
-		if err := call.req.Gateway.CheckUser(identity.User); err != nil {
+		if err := call.req.Gateway.CheckUser(identity); err != nil {
 			return &gatewayError{err, call.registry.ProblemOf(err)}
 		}
 		return nil
