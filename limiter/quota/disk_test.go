@@ -15,7 +15,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter/quota/ledger"
 )
 
-var errDiskFull = errors.New("no space left on device")
+var (
+	errDiskFull  = errors.New("no space left on device")
+	errNotSynced = errors.New("input/output error") // a [fakeDisk] has stored the write all the same
+)
 
 // fakeDisk is a [ledger.File] in memory. The clock of synctest starts on January 1, 2000.
 type fakeDisk struct {
@@ -61,7 +64,8 @@ func (d *fakeDisk) access(fault *func() error, use func()) error {
 	run := *fault
 	d.mu.Unlock()
 
-	if err := run(); err != nil {
+	err := run()
+	if err != nil && !errors.Is(err, errNotSynced) {
 		return err
 	}
 
@@ -69,7 +73,7 @@ func (d *fakeDisk) access(fault *func() error, use func()) error {
 	defer d.mu.Unlock()
 
 	use()
-	return nil
+	return err
 }
 
 func (d *fakeDisk) Write(records ...state.Record) error {

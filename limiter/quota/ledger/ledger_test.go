@@ -62,8 +62,13 @@ func TestVersion1StaysReadable(t *testing.T) {
 	if err := counts.Expire(now.AddDate(0, 3, 0)); err != nil {
 		t.Fatal(err)
 	}
-	if tables, _ := file.Tables("quota/"); len(tables) > 0 || len(counts.Losses()) > 0 {
-		t.Errorf("three months later, %v and %v are left, want nothing", tables, counts.Losses())
+	if tables, _ := file.Tables("quota/"); len(tables) > 0 || len(counts.Losses()) != 2 {
+		t.Errorf("three months later, %v and %v are left, want only the losses", tables, counts.Losses())
+	}
+
+	// No history is that long.
+	if err := counts.Expire(now.AddDate(3, 2, 0)); err != nil || len(counts.Losses()) > 0 {
+		t.Errorf("after 38 months, got the losses %v and %v, want none", counts.Losses(), err)
 	}
 }
 

@@ -37,8 +37,8 @@ func warningsFor(tracker *Tracker, month time.Month) []string {
 	return tracker.Warnings(start.Format("2006-01"), start)
 }
 
-// A fault happens on January 15. A node that starts in March still warns of January, but not of February. The record
-// stays small, however large the fault.
+// A fault happens on January 15. A node that starts a year later still warns of that January, but not of February.
+// The record stays small, however large the fault.
 func TestWarningLastsAsLongAsItsPeriod(t *testing.T) {
 	t.Parallel()
 	f := func(name string, fault func(*Tracker, *fakeredis.Server)) {
@@ -53,9 +53,9 @@ func TestWarningLastsAsLongAsItsPeriod(t *testing.T) {
 				fault(tracker, redis)
 				mustSync(t, tracker)
 
-				const untilMarch = 45 * 24 * time.Hour // entries are kept for 65 days
-				redis.StepClock(untilMarch)
-				redis.FastForward(untilMarch) // expires keys
+				const overAYear = 390 * 24 * time.Hour
+				redis.StepClock(overAYear)
+				redis.FastForward(overAYear) // expires keys
 				later := startNode(t, redis)
 
 				if len(warningsFor(later, time.January)) == 0 {
