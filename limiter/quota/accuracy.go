@@ -37,7 +37,8 @@ func (s *Set) readStored(
 	ctx context.Context, periods []Period, includes func(limitID string) bool, read func() error,
 ) (accuracy Accuracy, err error) {
 	now := s.redisTime(s.now())
-	accuracy.IsProvisional = slices.ContainsFunc(periods, func(p Period) bool { return now.Before(p.End.Add(settleTime)) })
+	canChange := func(p Period) bool { return now.Before(p.End.Add(settleTime)) }
+	accuracy.IsProvisional = slices.ContainsFunc(periods, canChange)
 
 	switch {
 	case s.redis != nil:

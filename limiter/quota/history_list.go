@@ -83,7 +83,8 @@ func (s *Set) ListHistory(ctx context.Context, query HistoryQuery) (History, err
 	}
 
 	isOfQuota := func(limitID string) bool { return limitID == query.Quota.ID }
-	accuracy, err := s.readStored(ctx, listing.periods, isOfQuota, func() error { return s.readHistories(ctx, listing) })
+	read := func() error { return s.readHistories(ctx, listing) }
+	accuracy, err := s.readStored(ctx, listing.periods, isOfQuota, read)
 	if err != nil {
 		return History{}, err
 	}

@@ -430,7 +430,9 @@ func TestFailedSaveNeitherLosesNorRepeatsRows(t *testing.T) {
 	fail := func() error { return errDiskFull }
 	f("reads fail", func(d *fakeDisk) { d.setFaults(fail, noFault) })
 	f("writes fail", func(d *fakeDisk) { d.setFaults(noFault, fail) })
-	f("writes fail after they are stored", func(d *fakeDisk) { d.setFaults(noFault, func() error { return errNotSynced }) })
+	f("writes fail after they are stored", func(d *fakeDisk) {
+		d.setFaults(noFault, func() error { return errNotSynced })
+	})
 }
 
 func TestHistoryMovesFromTheDiskToRedisOnce(t *testing.T) {

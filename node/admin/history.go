@@ -78,7 +78,8 @@ func WriteHistoryCSV(w io.Writer, rows []limits.HistoryRow) error {
 
 	_ = table.Write([]string{"key", "day", "route", "split", "used"})
 	for _, row := range rows {
-		_ = table.Write([]string{asText(row.Key), row.Day, asText(row.Route), asText(row.Split), strconv.Itoa(row.Used)})
+		used := strconv.Itoa(row.Used)
+		_ = table.Write([]string{asText(row.Key), row.Day, asText(row.Route), asText(row.Split), used})
 	}
 
 	table.Flush()

@@ -41,7 +41,7 @@ like 2026-11-30. The rows are summed over what --by leaves out.`
 	cmd.Flags().BoolVar(&flags.isCSV, "csv", false, "print CSV")
 	cmd.MarkFlagsMutuallyExclusive("csv", "json")
 
-	// An empty value is probably a shell variable that is not set. Without its key, a customer would get everybody's rows.
+	// An empty value is probably a shell variable that is not set. An empty key would list all customers.
 	cmd.PreRunE = func(_ *cobra.Command, args []string) error {
 		for _, name := range []string{"from", "to", "by"} {
 			if flag := cmd.Flags().Lookup(name); flag.Changed && flag.Value.String() == "" {

@@ -28,7 +28,8 @@ func (l *RateLimit) validateHistory() error {
 			"to count without a limit, write quota: unlimited", l.HistoryDays),
 		check.If(hasHistory && l.Quota != 0 && !l.KeyBy.isOfCustomers(), "key_by",
 			"must be user, claim:NAME or a list of these with history_days, because clients could invent any number "+
-				"of other keys, got %q; to divide the history by another value, write it in split_by", l.KeyBy.String()),
+				"of other keys, got %q; to divide the history by another value, write it in split_by",
+			l.KeyBy.String()),
 		check.If(!hasHistory && l.SplitBy != "", "split_by", "needs history_days, got %q without it", l.SplitBy),
 		l.validateSplitBy(),
 	)

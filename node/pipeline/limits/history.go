@@ -113,7 +113,8 @@ func (e *Enforcer) ListHistory(ctx context.Context, s *Set, listing HistoryListi
 		return History{}, err
 	}
 	if l.HistoryDays == 0 {
-		return History{}, check.Errorf("name", "must be a quota with history_days, got %q, which has none", listing.Limit)
+		return History{}, check.Errorf("name",
+			"must be a quota with history_days, got %q, which has none", listing.Limit)
 	}
 
 	query, err := listing.parse()
