@@ -110,7 +110,8 @@ func sellingConfig(tb testing.TB) string {
 	if block == nil {
 		tb.Fatalf("%s has no YAML block", sellingGuide)
 	}
-	return harness.QuotasAtNoon(string(block[1]))
+	config := strings.Replace(string(block[1]), " history_days: 400,", "", 1) // make bench-history measures that
+	return harness.QuotasAtNoon(config)
 }
 
 // startPaidAPI starts a gateway whose keys in Redis begin with name.

@@ -53,6 +53,9 @@ func testSellAnAPI(t *testing.T) {
 	seller.shell(unsetOverride)
 	seller.waitForUsage(`"used":1,"limit":100000,`, acme...)
 
+	// Credits are bought in advance.
+	seller.waitForOutput(seller.blocks("Sell prepaid credits", 1)[0], `"name":"credits","used":\d+,"limit":101,`)
+
 	// A block applies to all of Acme's keys on all nodes, and blocked requests are not billed.
 	block := seller.blocks("Block a customer", 2)
 	addBlocks, deleteBlocks := block[0], block[1]
@@ -72,6 +75,9 @@ func testSellAnAPI(t *testing.T) {
 	seller.waitForOutput(listNearQuota, `^$`)
 	seller.shell(approachQuota)
 	seller.waitForOutput(listNearQuota, `^acme 4 of 5$`)
+
+	// The rows of the history add up to that.
+	seller.waitForOutput(seller.blocks("Show the usage by day", 1)[0], `/api/\* .* 4\n.*"used":4}]$`)
 
 	// The columns are the caller, its usage, the name of the limit, the plan and the quota.
 	export := seller.blocks("Export the usage", 2)
