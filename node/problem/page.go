@@ -12,7 +12,7 @@ import (
 const PageType = "text/html; charset=utf-8"
 
 // Page returns the response body for a person in a browser. With a 429, wait is the time until the next
-// request can be admitted.
+// request can be admitted. [CreditUsedUp] ignores it.
 func (p *Problem) Page(requestID string, wait time.Duration) []byte {
 	return fmt.Appendf(nil, `<!doctype html>
 <html lang="en">
@@ -41,6 +41,8 @@ func (p *Problem) advice(wait time.Duration) string {
 		return "You do not have access to this page. The operator of this site can help you."
 	case p.Status == 404:
 		return "There is no page at this address."
+	case p == CreditUsedUp:
+		return "Your credit is used up. The operator of this site can help you get more."
 	case p.Status == 429 && wait > time.Minute:
 		return "Please try again in " + roundUp(wait) + "."
 	case p.Status == 429:

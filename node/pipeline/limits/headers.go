@@ -110,7 +110,8 @@ func splitField(line []byte) iter.Seq[[]byte] {
 // SetHeaders describes the limits of an admitted request, or the limit that has rejected it, in RateLimit and
 // RateLimit-Policy (draft-ietf-httpapi-ratelimit-headers-12). The X-RateLimit-* headers have room for only one limit,
 // so they describe the one that is nearest to empty. Clients read them as requests per time, so they describe a
-// concurrency limit only if that has rejected the request. A rejected request also gets Retry-After.
+// concurrency limit only if that has rejected the request. A rejected request also gets Retry-After, unless waiting
+// cannot help. No header names a reset or a window for a lifetime quota.
 //
 // If isUpstreamTighter is true, the upstream's headers stay as they are. SetHeaders then adds only RateLimit and
 // RateLimit-Policy, and only if the upstream has sent neither.
@@ -121,7 +122,9 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader, isUpstreamTighter 
 	}
 
 	if !d.Allowed {
-		setNumber(h, "Retry-After", ceilSeconds(d.RetryAfter))
+		if d.RetryAfter < limiter.Never {
+			setNumber(h, "Retry-After", ceilSeconds(d.RetryAfter))
+		}
 
 		// Tell SDKs not to retry. Anthropic's SDK sleeps for any Retry-After, so without this header, a call could hang
 		// until the quota resets next month.
@@ -170,8 +173,13 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader, isUpstreamTighter 
 
 	setNumber(h, "X-Ratelimit-Limit", int64(d.Limit.Capacity))
 	setNumber(h, "X-Ratelimit-Remaining", int64(d.Remaining))
-	setNumber(h, "X-Ratelimit-Reset", reset)
+	if reset != noReset {
+		setNumber(h, "X-Ratelimit-Reset", reset)
+	}
 }
+
+// noReset is the result of [resetSeconds] for a bucket that is never refilled.
+const noReset = 0
 
 // headerItem is what RateLimit and RateLimit-Policy say about one limit.
 type headerItem struct {
@@ -224,8 +232,11 @@ func appendItem(items []headerItem, l *limiter.Limit, remaining int, untilFull t
 }
 
 // resetSeconds returns the time until a bucket is full again. For an empty token bucket, it returns the time until the
-// client gets more tokens instead.
+// client gets more tokens instead. For a lifetime quota, it returns [noReset], also if an outage or an override ends.
 func resetSeconds(l *limiter.Limit, remaining int, untilFull, retryAfter time.Duration) int64 {
+	if l.Window == limiter.Lifetime {
+		return noReset
+	}
 	if remaining == 0 && l.Kind == limiter.TokenBucket && l.Rate > 0 {
 		perToken := l.Period / time.Duration(l.Rate)
 		return ceilSeconds(cmp.Or(max(retryAfter, 0), perToken))
@@ -269,10 +280,15 @@ func appendPolicyWindow(list []byte, l *limiter.Limit) []byte {
 }
 
 // appendState appends an item such as "user";r=149;t=1;a=149;w=1. Draft 12 has renamed r and t to a and w. Clients
-// ignore parameters that they do not know, so both pairs serve the clients of drafts 8 to 12.
+// ignore parameters that they do not know, so both pairs serve the clients of drafts 8 to 12. A bucket that is
+// never refilled has neither t nor w.
 func appendState(list []byte, item headerItem) []byte {
 	list = appendName(list, item.limit)
 	list = appendParam(list, ";r=", int64(item.remaining))
+	if item.reset == noReset {
+		return appendParam(list, ";a=", int64(item.remaining))
+	}
+
 	list = appendParam(list, ";t=", item.reset)
 	list = appendParam(list, ";a=", int64(item.remaining))
 	return appendParam(list, ";w=", item.window)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/limiter"
@@ -28,17 +29,45 @@ func (r *Reservations) reject(a *Allowance) error {
 
 	// The caller gets a higher number when the override ends, so that is when to try again.
 	if a.isLowered {
-		untilEnd := a.Number.Until.Sub(r.enforcer.now())
+		untilEnd := r.untilOverrideEnds(a)
 		r.Decision.RetryAfter = min(r.Decision.RetryAfter, untilEnd)
 		r.Decision.ResetAfter = min(r.Decision.ResetAfter, untilEnd)
 	}
 
+	if r.Decision.Unconfirmed || r.Decision.Source == limiter.SourceClosed {
+		r.rejection.reason = "limit cannot be checked without Redis"
+	}
+
+	err := r.explainRejection(a)
+	if r.Decision.RetryAfter >= limiter.Never {
+		return creditError{err}
+	}
+	return err
+}
+
+// untilOverrideEnds returns how long the override of an allowance still lasts, or [limiter.Never] if it has no end.
+func (r *Reservations) untilOverrideEnds(a *Allowance) time.Duration {
+	if a.Number.Until.IsZero() {
+		return limiter.Never
+	}
+	return min(a.Number.Until.Sub(r.enforcer.now()), limiter.Never)
+}
+
+// creditError is a rejection that no waiting ends. The client gets [problem.CreditUsedUp], and the log the cause.
+type creditError struct{ cause error }
+
+func (e creditError) Error() string { return e.cause.Error() }
+
+func (e creditError) Unwrap() []error { return []error{problem.CreditUsedUp, e.cause} }
+
+// explainRejection returns the problem for the decision, with the setting or the number that has caused it.
+func (r *Reservations) explainRejection(a *Allowance) error {
+	l := a.entry
+	b := a.Bucket
+
 	visible := l.problem()
 	if r.Decision.Unconfirmed {
 		visible = problem.QuotaUnavailable
-	}
-	if r.Decision.Unconfirmed || r.Decision.Source == limiter.SourceClosed {
-		r.rejection.reason = "limit cannot be checked without Redis"
 	}
 
 	switch {
@@ -72,6 +101,8 @@ func (l *Limit) reason() string {
 		return "daily quota used up"
 	case l.Window == limiter.Week:
 		return "weekly quota used up"
+	case l.Window == limiter.Lifetime:
+		return "credit used up"
 	}
 	return "monthly quota used up"
 }

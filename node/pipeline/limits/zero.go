@@ -32,11 +32,19 @@ func (r *Reservations) enforceZeros() error {
 		}
 	}
 
-	i := slices.IndexFunc(zeros, func(a Allowance) bool { return !a.rule.Shadow })
-	if i < 0 {
+	// As in a check, the limit that rejects for the longest time is reported. Otherwise a monthly quota would promise a
+	// reset to a caller who has no credit either.
+	var longest *Allowance
+	for i := range zeros {
+		a := &zeros[i]
+		if !a.rule.Shadow && (longest == nil || r.retryAfterZero(a) > r.retryAfterZero(longest)) {
+			longest = a
+		}
+	}
+	if longest == nil {
 		return nil
 	}
-	return r.rejectZero(&zeros[i])
+	return r.rejectZero(longest)
 }
 
 // recordZero tells the metrics, the results of shadow limits and the bill that a request has met a number of 0.
@@ -77,14 +85,16 @@ func (r *Reservations) rejectZero(a *Allowance) error {
 	return r.reject(a)
 }
 
-// retryAfterZero returns when a caller with an allowance of 0 should try again.
+// retryAfterZero returns when a caller with an allowance of 0 should try again, or [limiter.Never].
 func (r *Reservations) retryAfterZero(a *Allowance) time.Duration {
 	limit := a.Bucket.Limit
 	hasClock := r.enforcer != nil // gateway route runs without a node
 
 	switch {
+	case limit.Window == limiter.Lifetime && !a.isLowered:
+		return limiter.Never // the number is 0 without an override too
 	case hasClock && a.Override != nil:
-		return a.Override.Until.Sub(r.enforcer.now())
+		return r.untilOverrideEnds(a)
 	case hasClock && limit.Kind == limiter.Quota:
 		now := r.enforcer.now()
 		return quota.PeriodAt(limit, now).End.Sub(now)

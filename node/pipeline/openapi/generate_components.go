@@ -158,19 +158,22 @@ func headerComponents() map[string]any {
 	return map[string]any{
 		"X-Request-ID": required("string", "The ID that the client sent if it is valid, otherwise a new one"),
 		"Allow":        required("string", "The allowed methods"),
-		"Retry-After":  optional("integer", "Seconds until the request may succeed"),
+		"Retry-After":  optional("integer", "Seconds until the request may succeed; missing if the credit is used up"),
 		"WWW-Authenticate": optional("string",
 			"How to authenticate (RFC 6750); missing if the client address is not allowed"),
 
 		"RateLimit": optional("string",
-			`"NAME";r=REMAINING;t=SECONDS;a=REMAINING;w=SECONDS for each limit (IETF drafts 8 to 12)`),
+			`"NAME";r=REMAINING;t=SECONDS;a=REMAINING;w=SECONDS for each limit (IETF drafts 8 to 12), `+
+				"without t and w for a quota that never resets"),
 		"RateLimit-Policy": optional("string",
-			`"NAME";q=BURST;w=SECONDS for each limit, with the unit qu for bytes and concurrent requests`),
+			`"NAME";q=BURST;w=SECONDS for each limit, with the unit qu for bytes and concurrent requests, `+
+				"and without w if the limit has no window of a fixed length"),
 
 		"X-RateLimit-Limit":     optional("integer", "Requests that the bucket holds"),
 		"X-RateLimit-Remaining": optional("integer", "Requests left in the bucket"),
 		"X-RateLimit-Reset": optional("integer",
-			"Seconds until the bucket is full, or until it allows the next request if it is empty"),
+			"Seconds until the bucket is full, or until it allows the next request if it is empty; "+
+				"missing for a quota that never resets"),
 	}
 }
 
@@ -185,7 +188,12 @@ func usageResponse(limited bool) response {
 			"used":      map[string]any{"type": "integer"},
 			"limit":     numberOrNull,
 			"remaining": numberOrNull,
-			"resets_at": map[string]any{"type": "string", "format": "date-time"},
+			"resets_at": map[string]any{
+				"type":        "string",
+				"format":      "date-time",
+				"nullable":    true,
+				"description": "null if the quota never resets",
+			},
 		},
 	}
 	schema := map[string]any{
