@@ -53,10 +53,12 @@ func compare(before, after *Quota) (warnings []string) {
 
 	warnIf(!slices.Equal(before.KeyBy, after.KeyBy),
 		"gets another key_by: callers whose key changes start at 0, and the period lists old and new keys")
-	warnIf(before.TimeZone != after.TimeZone,
+	warnIf(before.TimeZone != after.TimeZone && !before.isLifetime(),
 		"gets another time_zone: the current period ends at another time, or at once")
-	warnIf(before.CostFrom != after.CostFrom,
+	warnIf(before.CostFrom != after.CostFrom && !before.isLifetime(),
 		"gets another cost_from: the current period adds up both kinds of cost")
+	warnIf(before.CostFrom != after.CostFrom && before.isLifetime(),
+		"gets another cost_from: its counts never reset, so they add up both kinds of cost from now on")
 	warnIf(before.Name != after.Name,
 		"gets another name: it keeps its counts, but overrides must be added again under the new name")
 

@@ -9,7 +9,7 @@ import (
 // suffix @PLAN a plan with buckets of its own. An owner is a plan, a route's name, or its methods, hosts and paths.
 var (
 	namedID   = regexp.MustCompile(`^(?:ip:)?(name:[^@]+)`)
-	unnamedID = regexp.MustCompile(`^(?:ip:)?((.+)\|(.+)/quota-(?:day|week|month)(?:~\d+)?)(?:@.*)?$`)
+	unnamedID = regexp.MustCompile(`^(?:ip:)?((.+)\|(.+)/quota-(?:day|week|month|lifetime)(?:~\d+)?)(?:@.*)?$`)
 )
 
 // Infer describes a quota of which only the counts are left, because no [Table] was stored with them. So counts survive

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
 // Quota describes a quota of a configuration. Limits that share their counts are one Quota. It is stored as JSON, so
@@ -111,6 +113,9 @@ func (q *Quota) entryKey() key { return key{id: q.DefaultID, per: q.Per} }
 
 // countKey identifies the counts of the quota.
 func (q *Quota) countKey() key { return key{id: q.ID, per: q.Per} }
+
+// isLifetime reports whether the quota never resets.
+func (q *Quota) isLifetime() bool { return q.Per == limiter.Lifetime }
 
 // hasKeysOf reports whether both quotas have the same key_by, apart from its order and the case of header names.
 func (q *Quota) hasKeysOf(other *Quota) bool {

@@ -11,10 +11,11 @@ import (
 )
 
 // retention is how long a table remembers a removed quota. It outlasts the counts, which stay for two months at most.
+// The counts of a lifetime quota never expire, so a table remembers such a quota forever.
 const retention = 100 * 24 * time.Hour
 
-// Table has the quotas of the latest configuration, and those that were removed recently. The zero value is empty. No
-// method modifies a table.
+// Table has the quotas of the latest configuration, and the removed ones whose counts can still exist. The zero value
+// is empty. No method modifies a table.
 type Table struct {
 	// Revision grows with each configuration that changes a quota.
 	Revision int     `json:"revision"`
@@ -212,7 +213,9 @@ func newTable(revision int, entries map[key]Quota, now time.Time) Table {
 		return cmp.Or(cmp.Compare(a.DefaultID, b.DefaultID), cmp.Compare(a.Per, b.Per))
 	})
 
-	hasExpired := func(q Quota) bool { return !q.RemovedAt.IsZero() && now.Sub(q.RemovedAt) > retention }
+	hasExpired := func(q Quota) bool {
+		return !q.RemovedAt.IsZero() && !q.isLifetime() && now.Sub(q.RemovedAt) > retention
+	}
 	return Table{Revision: revision, Quotas: slices.DeleteFunc(quotas, hasExpired)}
 }
 

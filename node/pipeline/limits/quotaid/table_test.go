@@ -121,6 +121,40 @@ func TestRemovedQuotasExpire(t *testing.T) {
 	}
 }
 
+// Its counts are still stored. Without its ID, every customer would get the whole credit again.
+func TestRemovedLifetimeQuotaIsNeverForgotten(t *testing.T) {
+	original := onRoute("/a/orders", "5", "app")
+	original.Per = "lifetime"
+	moved := onRoute("/b/orders", "5", "app")
+	moved.Per = "lifetime"
+	table, want := load(t, Table{}, noon, original)
+	table, _ = load(t, table, noon, moved)
+	table, _ = load(t, table, noon)
+
+	yearsLater := noon.AddDate(10, 0, 0)
+	table = table.Merge(table, yearsLater)
+
+	if _, id := load(t, table, yearsLater, moved); id != want {
+		t.Errorf("got the ID %s for the restored quota, want %s", id, want)
+	}
+}
+
+func TestDiffPromisesNoEndOfAMixedLifetimeCount(t *testing.T) {
+	before := Quota{ID: "name:credits", Name: "credits", Per: "lifetime"}
+	after := before
+	after.CostFrom = "bytes"
+
+	got := Diff([]Quota{before}, []Quota{after})
+
+	want := []string{
+		"the quota credits gets another cost_from: " +
+			"its counts never reset, so they add up both kinds of cost from now on",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got the warnings %q, want %q", got, want)
+	}
+}
+
 // onPaths describes an unnamed monthly quota of a route with several paths.
 func onPaths(paths ...string) Quota {
 	q := onRoute(strings.Join(paths, " "), "5", "app")
