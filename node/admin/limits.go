@@ -25,12 +25,14 @@ type usageResponse struct {
 	Limit     string `json:"limit"`
 	Plan      string `json:"plan,omitempty"` // of the last request for a quota
 	Remaining *int   `json:"remaining,omitempty"`
-	ResetS    int    `json:"reset_s"`
+	ResetS    int    `json:"reset_s"` // 0 if NeverResets
 	Shadow    bool   `json:"shadow,omitempty"`
 	Strict    *bool  `json:"strict,omitempty"` // for this caller; nil if its allowance is unknown
 	Unlimited bool   `json:"unlimited,omitempty"`
 	Used      int    `json:"used"`
 	Warning   string `json:"warning,omitempty"`
+
+	NeverResets bool `json:"never_resets,omitempty"` // the limit is a lifetime quota
 
 	Allowance *limits.Number        `json:"allowance,omitempty"` // nil if it is unknown
 	Override  *exceptions.Terms     `json:"override,omitempty"`
@@ -208,10 +210,14 @@ func describeUsage(found limits.Lookup, state limits.State) usageResponse {
 		Plan:   state.Plan,
 		Shadow: found.Bucket.Limit.Shadow,
 		Used:   state.Used,
-		ResetS: int(math.Ceil(state.ResetAfter.Seconds())),
+
+		NeverResets: found.Bucket.Limit.Window == limiter.Lifetime,
 
 		Allowance: state.Number,
 		Override:  found.Override,
+	}
+	if !usage.NeverResets {
+		usage.ResetS = int(math.Ceil(state.ResetAfter.Seconds()))
 	}
 
 	if state.Number == nil {

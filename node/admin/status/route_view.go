@@ -99,7 +99,7 @@ type Limit struct {
 	KeyBy  string `json:"key_by"`
 	Kind   string `json:"kind"`  // rate, quota or concurrency
 	Rate   int    `json:"rate"`  // 0 for quotas and concurrency limits
-	Per    string `json:"per"`   // second, minute, hour, day, week or month
+	Per    string `json:"per"`   // second, minute, hour, day, week, month or lifetime
 	Burst  int    `json:"burst"` // the burst, quota or concurrency; 0 for an unlimited quota
 	Shadow bool   `json:"shadow,omitempty"`
 	Strict bool   `json:"strict,omitempty"` // for callers with the limit's own number
