@@ -46,6 +46,10 @@ func decodeSubject(key string) (s Subject, ok bool) {
 // zeroMark is the optional field after the author that turns the stored number into 0.
 const zeroMark = 1
 
+// noEnd is the stored expiry of an exception that has none: the last second of the year 9999. A release that knows only
+// exceptions with an end reads it as a date, and so keeps the exception too.
+const noEnd = 253_402_300_799
+
 // encodeTerms returns a value of the replicated map.
 //
 // The number 0 is stored as 1, with [zeroMark]. A stored 0 means that there is no number, and a release that does not
@@ -61,10 +65,15 @@ func encodeTerms(t Terms) []byte {
 		number = uint64(max(*t.Number, 1))
 	}
 
+	until := uint64(noEnd)
+	if !t.Until.IsZero() {
+		until = uint64(t.Until.Unix())
+	}
+
 	out := binary.AppendUvarint([]byte{wire.Version}, number)
 	out = binary.AppendUvarint(out, unlimited)
 	out = binary.AppendUvarint(out, uint64(t.Unit))
-	out = binary.AppendUvarint(out, uint64(t.Until.Unix()))
+	out = binary.AppendUvarint(out, until)
 	out = wire.AppendBytes(out, t.By)
 	if t.Number != nil && *t.Number == 0 {
 		out = binary.AppendUvarint(out, zeroMark)
@@ -82,7 +91,9 @@ func decodeTerms(value []byte) *Terms {
 	}
 	t.IsUnlimited = r.Uvarint() == 1
 	t.Unit = uint32(r.Uvarint())
-	t.Until = time.Unix(int64(r.Uvarint()), 0).UTC()
+	if until := r.Uvarint(); until != noEnd {
+		t.Until = time.Unix(int64(until), 0).UTC()
+	}
 	t.By = string(r.Bytes())
 
 	if r.Err() != nil {

@@ -1,8 +1,9 @@
-// Package exceptions holds what operators decide about single callers while the cluster runs. A block keeps out a user, a
-// network, or everybody with a claim. An override gives a caller another number in one limit.
+// Package exceptions holds what operators decide about single callers while the cluster runs. A block keeps out a user,
+// a network, or everybody with a claim. An override gives a caller another number in one limit.
 //
-// Both are entries of one replicated map, so requests never wait for the network, and the last writer wins. Every
-// exception expires, because lasting rules belong in the configuration.
+// Both are entries of one replicated map, so requests never wait for the network, and the last writer wins. An
+// exception expires, because lasting rules belong in the configuration. Only the override of a lifetime quota needs no
+// end, because it is what a customer has bought.
 package exceptions
 
 import (
@@ -20,11 +21,12 @@ import (
 )
 
 const (
-	// MaxEntries is how many exceptions a list holds. One that was ended early counts until it would have expired.
+	// MaxEntries is how many exceptions a list holds. One that was ended early counts until it would have expired, or
+	// for [replicated.MaxAbsence] if it had no end.
 	MaxEntries = 100_000
 	// MaxBytes is about how much memory a full list needs, for users whose names are UUIDs. See BenchmarkFullList.
 	MaxBytes = 40 << 20
-	// MaxDuration is the longest time for which an exception may be set.
+	// MaxDuration is the longest time after which an exception may end.
 	MaxDuration = 366 * 24 * time.Hour
 	// MaxNameBytes is the size of the longest user or bucket key.
 	MaxNameBytes = 512
@@ -76,12 +78,15 @@ type Terms struct {
 	// whose limit has changed, so that 1,000 a day do not become 1,000 an hour.
 	Unit uint32 `json:"-"`
 
-	Until time.Time `json:"until"` // is stored in whole seconds
-	By    string    `json:"by"`    // the administrator who has set it
+	Until time.Time `json:"until,omitzero"` // is stored in whole seconds; zero if there is no end
+	By    string    `json:"by"`             // the administrator who has set it
 }
 
 // isInEffect reports whether the exception has not expired.
-func (t *Terms) isInEffect(now time.Time) bool { return t.Until.After(now) }
+func (t Terms) isInEffect(now time.Time) bool { return t.Until.IsZero() || t.Until.After(now) }
+
+// EndsAfter reports whether an exception lasts longer than another.
+func (t Terms) EndsAfter(other Terms) bool { return !other.Until.IsZero() && t.isInEffect(other.Until) }
 
 // HasSameNumber reports whether two overrides allow the same.
 func (t Terms) HasSameNumber(other Terms) bool {
@@ -91,13 +96,17 @@ func (t Terms) HasSameNumber(other Terms) bool {
 	return *t.Number == *other.Number && t.Unit == other.Unit
 }
 
-// String returns a text such as "blocked until 2027-01-31T00:00:00Z, set by ann" or "500 until …".
+// String returns a text such as "blocked until 2027-01-31T00:00:00Z, set by ann" or "500 without an end, …".
 func (t Terms) String() string {
 	what := "blocked"
 	if t.IsUnlimited {
 		what = "unlimited"
 	} else if t.Number != nil {
 		what = fmt.Sprint(*t.Number)
+	}
+
+	if t.Until.IsZero() {
+		return fmt.Sprintf("%s without an end, set by %s", what, t.By)
 	}
 	return fmt.Sprintf("%s until %s, set by %s", what, t.Until.Format(time.RFC3339), t.By)
 }
@@ -190,7 +199,13 @@ func (l *List) Delete(s Subject) (Exception, replicated.Change, error) {
 		return Exception{}, replicated.Change{}, fmt.Errorf("%w for %s", ErrNotSet, s)
 	}
 
-	change, err := l.shared.Set(encodeSubject(s), nil, old.Until)
+	// A tombstone without an expiry would fill the list for good. The map keeps it long enough for stale replicas.
+	expires := old.Until
+	if expires.IsZero() {
+		expires = l.now()
+	}
+
+	change, err := l.shared.Set(encodeSubject(s), nil, expires)
 	if err != nil { // the entry has just expired, and the map is full
 		return Exception{}, replicated.Change{}, fmt.Errorf("%w for %s", ErrNotSet, s)
 	}

@@ -54,7 +54,7 @@ func (s *Server) setException(
 	}
 
 	response := &exceptionResponse{Exception: e, Receipt: warnIfStale(s.record(c, event, change), stale)}
-	if old != nil && old.Until.After(e.Until) {
+	if old != nil && old.EndsAfter(e.Terms) {
 		response.warn(fmt.Sprintf("this replaces %q, which will not apply again", old))
 	}
 	return response, old, nil

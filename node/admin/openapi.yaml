@@ -234,7 +234,7 @@ paths:
     post:
       operationId: setOverride
       tags: [Limits]
-      summary: Override one caller's limit for a while
+      summary: Override one caller's limit
       description: A quota keeps its usage, and counts even if it is unlimited. A rate whose number changes is refilled.
       requestBody:
         required: true
@@ -254,7 +254,9 @@ paths:
                   type: integer
                   minimum: 1
                   maximum: 31622400
-                  description: Required, except for a quota, where the default is the rest of its period
+                  description: >-
+                    Required, except for a quota, where the default is the rest of its period. With `per: lifetime`,
+                    the default is no end.
             example: {limit: calls, key: acme, number: 50000}
       responses:
         <<: &limitOverrideResponses
@@ -678,16 +680,16 @@ components:
       required: [until, by]
       properties:
         <<: *blocked
-        until: &until {type: string, format: date-time}
+        until: {type: string, format: date-time}
         by: &by {type: string, description: The administrator who has set it}
     LimitOverride:
       type: object
-      required: [limit, key, until, by]
+      required: [limit, key, by]
       properties:
         <<: *bucket
         number: *number
         unlimited: {type: boolean}
-        until: *until
+        until: &overrideEnd {type: string, format: date-time, description: Omitted if the override has no end}
         by: *by
         unused: {type: boolean, description: "The limit is gone, or has another kind, period, `key_by` or `cost_from`"}
     Allowance:
@@ -700,7 +702,7 @@ components:
         number: {type: integer, format: int64, description: Omitted if it is unlimited}
         unlimited: {type: boolean}
         source: {type: string, enum: [limit, plan, claim, override], description: Where the number comes from}
-        until: {type: string, format: date-time, description: When the override ends}
+        until: {type: string, format: date-time, description: "When the override ends, if it does"}
 
     Usage:
       type: object
@@ -726,5 +728,5 @@ components:
         block: {$ref: "#/components/schemas/Block"}
         override:
           type: object
-          required: [until, by]
-          properties: {number: *number, unlimited: {type: boolean}, until: *until, by: *by}
+          required: [by]
+          properties: {number: *number, unlimited: {type: boolean}, until: *overrideEnd, by: *by}

@@ -113,7 +113,7 @@ func describeException(e exceptions.Exception) string {
 func (a *app) setLimitCommand() *cobra.Command {
 	var hold time.Duration
 	var cmd *cobra.Command
-	const short = "Override one caller's limit for a while"
+	const short = "Override one caller's limit"
 	cmd = a.command("set NAME KEY NUMBER", short, apiFlags, func(args []string) error {
 		request := admin.OverrideRequest{Limit: args[0], Key: args[1], IsUnlimited: args[2] == "unlimited"}
 		if !request.IsUnlimited {
@@ -134,7 +134,10 @@ func (a *app) setLimitCommand() *cobra.Command {
 
 NUMBER replaces the caller's rate, quota or concurrency, and can be unlimited.
 0 admits nothing. Unlike a block, it leaves the caller's other routes open.
-A quota keeps its usage and goes on counting, so the bill stays right.`
+A quota keeps its usage and goes on counting, so the bill stays right.
+
+For a quota with per: lifetime, NUMBER is all that the caller has ever bought,
+and the override has no end unless you give --for.`
 	cmd.Flags().Var((*durationFlag)(&hold), "for", "how long; a quota defaults to the rest of its period")
 	return cmd
 }

@@ -1,0 +1,49 @@
+package cli_test
+
+import (
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+func TestOverrideOfALifetimeQuotaNeedsNoEnd(t *testing.T) {
+	t.Parallel()
+	config := harness.Config{
+		Token: adminToken,
+		Redis: harness.StartRedis(t).Addr,
+		Sections: `
+routes:
+  - path: /a
+    auth_required: true
+    respond: {}
+    rate_limit: {name: credits, key_by: user, quota: 1, per: lifetime}
+`,
+	}
+	admin := operator{harness.Start(t, config.YAML()), t}
+	harness.WaitForRedis(t, admin.Node)
+	ann := harness.Token(t, "ann")
+	admin.expectStatusWith(200, ann)
+
+	// The top-up is sent twice, and adds one credit.
+	const noEnd = `2 without an end, set by admin.token`
+	admin.succeeds("limits set credits ann 2", `^credits ann: `+noEnd+`\n$`)
+	admin.succeeds("limits set credits ann 2", `^credits ann: `+noEnd+`\n$`)
+	admin.expectStatusWith(200, ann)
+	admin.succeeds("limits show credits ann", `\ncredits +ann +2 +2 +0 .*\n\noverride: `+noEnd)
+
+	// A new node has it too.
+	admin.Stop()
+	admin = operator{harness.Start(t, config.YAML()), t}
+	harness.WaitForRedis(t, admin.Node)
+	admin.succeeds("limits overrides", `\ncredits +ann +2 +- +admin.token +in effect`)
+	admin.succeeds("limits overrides --json", `"number": 2,\s+"by"`) // until would be between them
+
+	// An end is still possible. Only a change that shortens the override gets a warning.
+	admin.succeeds("limits set credits ann 3 --for 1h", `warning: this replaces "`+noEnd)
+	admin.succeeds("limits show credits ann", `override: 3`+untilAndBy)
+	admin.succeeds("limits set credits ann 2", `^credits ann: `+noEnd+`\n$`)
+
+	admin.succeeds("limits unset credits ann", `^ended the override of credits ann\n$`)
+	admin.succeeds("limits overrides --json", `^\[\]\n$`)
+	admin.succeeds("limits set credits typo 2", `warning: "typo" has used nothing yet`)
+}
