@@ -47,3 +47,30 @@ routes:
 	admin.succeeds("limits overrides --json", `^\[\]\n$`)
 	admin.succeeds("limits set credits typo 2", `warning: "typo" has used nothing yet`)
 }
+
+func TestTopUpSurvivesANewNameOfItsQuota(t *testing.T) {
+	t.Parallel()
+	redis := harness.StartRedis(t)
+	withName := func(name string) string {
+		return harness.Config{Token: adminToken, Redis: redis.Addr, Sections: `
+routes:
+  - path: /a
+    auth_required: true
+    respond: {}
+    rate_limit: {name: ` + name + `, key_by: user, quota: 1, per: lifetime}
+`}.YAML()
+	}
+	admin := operator{harness.Start(t, withName("credits")), t}
+	harness.WaitForRedis(t, admin.Node)
+	ann := harness.Token(t, "ann")
+	admin.expectStatusWith(200, ann)
+	admin.succeeds("limits set credits ann 2", `^credits ann: 2`)
+
+	admin.Stop()
+	admin = operator{harness.Start(t, withName("coins")), t}
+	harness.WaitForRedis(t, admin.Node)
+	admin.succeeds("limits overrides", `\ncoins +ann +2 .*in effect`)
+	admin.expectStatusWith(200, ann)
+	admin.expectStatusWith(429, ann)
+	admin.succeeds("limits unset coins ann", `^ended the override of coins ann\n$`)
+}

@@ -61,7 +61,24 @@ func (l *Limit) subject(h holder) exceptions.Subject {
 	if h.isAnonymous {
 		return exceptions.Subject{Limit: l.byIP.ID, Key: h.key}
 	}
-	return exceptions.Subject{Limit: l.Label(), Key: h.key}
+	return exceptions.Subject{Limit: l.nameInOverrides(), Key: h.key}
+}
+
+// nameInOverrides returns the name under which the limit's overrides are stored. Those of a lifetime are credits that
+// customers have paid for, so they have its ID, which survives an edit as the counts do.
+func (l *Limit) nameInOverrides() string {
+	if l.Window == limiter.Lifetime {
+		return l.ID
+	}
+	return l.Label()
+}
+
+// WithLabel returns an override with the name that operators use for its limit.
+func (s *Set) WithLabel(e exceptions.Exception) exceptions.Exception {
+	if l := s.byName[e.Limit]; l != nil && l.nameInOverrides() == e.Limit {
+		e.Limit = l.Label()
+	}
+	return e
 }
 
 // unitOf returns a checksum of the settings that give a limit's number its meaning, for [exceptions.Terms.Unit]. The
@@ -83,13 +100,13 @@ type Override struct {
 func (s *Set) Overrides() []Override {
 	units := map[string]uint32{}
 	for _, l := range s.All {
-		units[l.Label()] = l.unit
+		units[l.nameInOverrides()] = l.unit
 		units[l.byIP.ID] = l.unit
 	}
 
 	all := []Override{}
 	for _, e := range s.exceptions.Overrides() {
-		all = append(all, Override{Exception: e, IsUnused: e.Unit != units[e.Limit]})
+		all = append(all, Override{Exception: s.WithLabel(e), IsUnused: e.Unit != units[e.Limit]})
 	}
 	return all
 }
