@@ -117,6 +117,10 @@ type Limit struct {
 	// StrictByPlan says for each plan in by_plan whether the limit is strict for its callers.
 	StrictByPlan map[string]bool `json:"strict_by_plan,omitempty"`
 
+	HistoryDays int    `json:"history_days,omitempty"` // 0 unless GET /limits/ID/history has rows
+	SplitBy     string `json:"split_by,omitempty"`     // the request value in the split of these rows
+	TimeZone    string `json:"time_zone,omitempty"`    // where the days of a quota begin; "" is UTC
+
 	// PlanIDs has the ID for each plan in by_plan whose callers have buckets of their own.
 	PlanIDs map[string]string `json:"plan_ids,omitempty"`
 	// ShadowResult is the sum over the running nodes. It is nil unless the limit is a shadow limit.
@@ -234,6 +238,10 @@ func newLimits(list []*limits.Limit, shadows shadowResults) []Limit {
 			NumberFrom:   l.Config.NumberFrom,
 			ByPlan:       maps.Clone(l.Config.ByPlan),
 			StrictByPlan: map[string]bool{},
+
+			HistoryDays: l.Config.HistoryDays,
+			SplitBy:     l.Config.SplitBy,
+			TimeZone:    l.Config.TimeZone,
 		}
 		for _, plan := range slices.Sorted(maps.Keys(l.Config.ByPlan)) {
 			views[i].StrictByPlan[plan] = l.Config.IsStrictFor(plan)
