@@ -1,9 +1,10 @@
 // The actions on one caller: overrides, blocks and resets. form.js describes their fields.
 import { call } from "./api.js";
 import { endOptions, outcome } from "./form.js";
-import { count, dateTime, shortList } from "./format.js";
+import { count, dateTime, describeUntil, shortList } from "./format.js";
+import { invalidateHistory } from "./history.js";
 import { blockedName } from "./identity.js";
-import { describeUnit, formatNumber, numberOf, overrideName, titleOf } from "./limits.js";
+import { describeUnit, formatNumber, isLifetime, numberOf, overrideName, titleOf } from "./limits.js";
 
 export const raiseLimit = {
   name: "raiseLimit",
@@ -22,7 +23,7 @@ export const raiseLimit = {
         required: "",
         autofocus: "",
       },
-      { name: "end", label: "Ends", options: [["", "with the quota's period"], ...endOptions] },
+      { name: "end", label: "Ends", options: [["", ""], ...endOptions] },
     ],
     update: ({ bucket, number, end }) => {
       const now = numberOf(buckets[bucket.value].allowance);
@@ -32,7 +33,9 @@ export const raiseLimit = {
       const isLower = Number(number.value) < now;
       number.setCustomValidity(isLower ? `This is the new total, and the limit is already ${formatNumber(now)}.` : "");
 
-      const isQuota = buckets[bucket.value].config.kind === "quota";
+      const { config } = buckets[bucket.value];
+      const isQuota = config.kind === "quota";
+      end.options[0].text = isLifetime(config) ? "never" : "with the quota's period";
       end.options[0].hidden = !isQuota;
       if (!isQuota && !end.value) end.selectedIndex = 1;
     },
@@ -57,7 +60,7 @@ async function setOverride({ config, key }, { number, end }) {
 
   const result = await call("POST", "overrides", request);
   const allowed = formatNumber(numberOf(result));
-  return outcome(`The limit of ${key} is ${allowed} until ${dateTime(result.until)}.`, result);
+  return outcome(`The limit of ${key} is ${allowed} ${describeUntil(result.until)}.`, result);
 }
 
 export const endOverride = {
@@ -92,12 +95,15 @@ export const resetUsage = {
 
 function describeReset({ config, used }) {
   if (config.kind !== "quota") return `The caller gets ${count(used)} ${config.unit} back, and can use them at once.`;
-  return `This lowers the bill by ${count(used)} ${config.unit} in the current ${config.per}, and cannot be undone. ` +
+
+  const period = isLifetime(config) ? "" : ` in the current ${config.per}`;
+  return `This lowers the bill by ${count(used)} ${config.unit}${period}, and cannot be undone. ` +
     "To allow more and keep the bill, raise the limit instead.";
 }
 
 async function refund({ limit, key, used }) {
   const path = `limits/${encodeURIComponent(limit)}?key=${encodeURIComponent(key)}`;
+  invalidateHistory(); // even if the request fails, because the refund may have been made
   return outcome(`Refunded ${count(used)} to ${key}.`, await call("POST", path, { return: used }));
 }
 
@@ -125,14 +131,27 @@ export const addBlock = {
   role: "operator",
   style: "danger",
   form: () => ({
-    title: "Block an address or a user?",
-    about: `${blockEffect} An API key is the user key:NAME, and an organization is not a user.`,
+    title: "Block an address, a user or a claim?",
+    about: `${blockEffect} An API key is the user key:NAME. To block an organization, block its claim.`,
     fields: [
-      { name: "by", label: "Block", options: [["address", "an address or a network"], ["user", "a user"]] },
-      { name: "value", label: "Address or user", placeholder: "203.0.113.0/24", required: "", autofocus: "" },
+      {
+        name: "by",
+        label: "Block",
+        options: [["address", "an address or a network"], ["user", "a user"], ["claim", "everybody with a claim"]],
+      },
+      { name: "claim", label: "Name of the claim", placeholder: "org", required: "" },
+      { name: "value", label: "Address, user or value of the claim", required: "", autofocus: "" },
       blockEndField,
     ],
-    buttons: [{ label: "Block", run: ({ by, value, end }) => addBlocks([{ [by]: value }], end) }],
+    update: ({ by, claim, value }) => {
+      claim.disabled = by.value !== "claim";
+      claim.closest("label").hidden = claim.disabled;
+      value.placeholder = { address: "203.0.113.0/24", user: "ann", claim: "acme" }[by.value];
+    },
+    buttons: [{
+      label: "Block",
+      run: ({ by, claim, value, end }) => addBlocks([by === "claim" ? { claim, value } : { [by]: value }], end),
+    }],
   }),
 };
 
@@ -161,9 +180,9 @@ async function deleteBlocks(targets) {
 /** Sends one request for each target. It stops at the first error, which then names the targets that are left. */
 async function changeBlocks(method, targets, fields) {
   const results = [];
-  for (const [i, { user, address }] of targets.entries()) {
+  for (const [i, { user, address, claim, value }] of targets.entries()) {
     try {
-      results.push(await call(method, "blocks", { user, address, ...fields }));
+      results.push(await call(method, "blocks", { user, address, claim, value, ...fields }));
     } catch (error) {
       const hasEnded = method === "DELETE" && error.cause?.status === 404; // for example, in an earlier attempt
       if (!hasEnded) throw new Error(`Failed for ${namesOf(targets.slice(i))}: ${error.message}`);

@@ -1,11 +1,12 @@
-// The dialog for one caller: its limits, API keys and refusals, and what an operator can do about them.
+// The dialog for one caller: its limits, history, API keys and refusals, and what an operator can do about them.
 import { attempt, call } from "./api.js";
 import { blockCaller, endOverride, raiseLimit, raiseThisLimit, resetUsage, unblock } from "./caller-actions.js";
 import { current } from "./current.js";
 import { button, byId, el, listRow, notice, tag, text } from "./dom.js";
 import { actionButton } from "./form.js";
 import { ago, count, describeEnd, duration, plural } from "./format.js";
-import { blockID, blockTargets, describeBlocked, isKeyOf, loadKeys, userOf } from "./identity.js";
+import { clearHistory, createHistory } from "./history.js";
+import { blockedName, blockID, blockTargets, describeBlocked, isKeyOf, loadKeys, userOf } from "./identity.js";
 import { keyButtons } from "./key-actions.js";
 import * as limits from "./limits.js";
 import { amount, meter } from "./meter.js";
@@ -22,6 +23,7 @@ let latestRequest = 0; // the number of the request whose response is to be show
 export function openCaller(name, kind) {
   opened = { name, kind };
   text(byId("caller-title"), name);
+  clearHistory();
   dialog.showModal();
   load();
 }
@@ -70,6 +72,7 @@ async function load() {
     blocks.error ? notice("error", `The blocks are unknown: ${blocks.error.message}`) : "",
     el("h3", {}, "Limits"),
     ...(usage.error ? [notice("error", usage.error.message)] : createLimits(caller)),
+    ...createHistory(caller.buckets),
     ...(keys.error ? [notice("error", `The API keys are unknown: ${keys.error.message}`)] : createKeys(caller)),
     ...createRefusals(caller),
   );
@@ -91,7 +94,9 @@ function withConfig(bucket) {
 const isActive = (bucket) => bucket.used > 0 || Boolean(bucket.override);
 
 /** Puts the active buckets first, and among them the quotas, because they take longest to reset. */
-const byImportance = (a, b) => isActive(b) - isActive(a) || b.reset_s - a.reset_s;
+function byImportance(a, b) {
+  return isActive(b) - isActive(a) || Boolean(b.never_resets) - Boolean(a.never_resets) || b.reset_s - a.reset_s;
+}
 
 /** Returns the kinds for which there is evidence that they count somebody under a typed name. */
 function inferKinds(name, buckets, keys, blocks) {
@@ -101,6 +106,9 @@ function inferKinds(name, buckets, keys, blocks) {
   const kinds = new Set(own.filter(isActive).map((bucket) => limits.countedBy(bucket.config)));
   for (const kind of configured) {
     if (keys.some((apiKey) => isKeyOf(apiKey, name, kind))) kinds.add(kind);
+  }
+  for (const block of blocks) {
+    if (block.value === name) kinds.add(`claim:${block.claim}`);
   }
   // The node returns a bucket by address only if the name is an address.
   if (buckets.some((bucket) => limits.countedBy(bucket.config) === "ip")) kinds.add("ip");
@@ -147,14 +155,28 @@ function createRefusalNotice(refusal, canRaise) {
   return notice("warn", `Refused ${ago(refusal.at, current.state.now)} by ${which}: ${refusal.reason}.${advice}`);
 }
 
+/** Returns the blocks that stop a caller or some of its API keys. */
+function findBlocks(caller, allBlocks) {
+  const { kinds, keys, buckets } = caller;
+  const candidates = [...blockTargets(caller).targets, ...keys.map((apiKey) => ({ user: userOf(apiKey) }))];
+
+  // Only the node can tell which blocked network contains an address, or which blocked value a claim contains.
+  const isUser = kinds.includes("user");
+  const isWider = (block) => block?.address || (isUser && block?.claim);
+  candidates.push(...buckets.map((bucket) => bucket.block).filter(isWider));
+  for (const apiKey of isUser ? keys : []) {
+    candidates.push(...Object.entries(apiKey.claims ?? {}).map(([claim, value]) => ({ claim, value })));
+  }
+
+  const ids = new Set(candidates.map(blockID));
+  return allBlocks.filter((block) => ids.has(blockID(block)));
+}
+
 /** Creates the top of the dialog: who the caller is, the main buttons, and whether it is blocked or refused. */
 function createOverview(caller, allBlocks) {
   const { name, kinds, plan, keys } = caller;
-  const { targets, coverage } = blockTargets(caller, keys);
-  // Only the node can tell which blocked network contains an address.
-  const networks = caller.buckets.map((bucket) => bucket.block).filter((block) => block?.address);
-  const ids = new Set([...targets, ...networks].map(blockID));
-  const blocks = allBlocks.filter((block) => ids.has(blockID(block)));
+  const { targets, coverage } = blockTargets(caller);
+  const blocks = findBlocks(caller, allBlocks);
   const blockedIDs = new Set(blocks.map(blockID));
   const unblocked = targets.filter((target) => !blockedIDs.has(blockID(target))); // a running block keeps its end
 
@@ -176,7 +198,8 @@ function createOverview(caller, allBlocks) {
   ];
   if (blocks.length > 0) {
     const firstToEnd = blocks.reduce((a, b) => (Date.parse(a.until) <= Date.parse(b.until) ? a : b));
-    elements.push(notice("error", `${describeBlocked(name, targets, blocks)} ${describeEnd(firstToEnd)}`));
+    const extent = describeBlocked(caller, blockedIDs) || `blocked as part of ${blockedName(firstToEnd)}`;
+    elements.push(notice("error", `${extent} ${describeEnd(firstToEnd)}`));
   }
   if (refusal) elements.push(createRefusalNotice(refusal, buckets.length > 0));
   if (plan && keys.some((apiKey) => (apiKey.claims?.plan ?? plan) !== plan)) {
@@ -184,7 +207,7 @@ function createOverview(caller, allBlocks) {
   }
   if (targets.length === 0) {
     elements.push(el("p", { class: "hint", "data-role": "operator" },
-      "A block needs a user, an API key or an address. Click a user in the refusals, or use Block a caller.",
+      "A block needs a user, an API key, a claim or an address. Click a user in the refusals, or use Block a caller.",
     ));
   }
   if (current.me.method === "open") {
@@ -218,8 +241,9 @@ function createLimits({ name, buckets, plan, keys, refusals }) {
 
 function createBucketRow(name, bucket) {
   const { config, key, override } = bucket;
-  // Requests in progress cannot be refunded. Their limits are the only ones without a reset time.
-  const canReset = bucket.used > 0 && bucket.reset_s > 0;
+  // Requests in progress cannot be refunded. Apart from lifetime quotas, only their limits have no reset time.
+  const willReset = bucket.used > 0 && bucket.reset_s > 0;
+  const canReset = willReset || (bucket.used > 0 && bucket.never_resets);
 
   const remarks = [];
   const number = limits.numberOf(bucket.allowance);
@@ -231,7 +255,7 @@ function createBucketRow(name, bucket) {
   if (bucket.shadow) remarks.push("shadow, denies nothing");
   if (config.plan) remarks.push(`plan ${config.plan}`);
   if (key !== name) remarks.push(`counted as ${key}`);
-  if (canReset) remarks.push(`resets in ${duration(bucket.reset_s)}`);
+  if (willReset) remarks.push(`resets in ${duration(bucket.reset_s)}`);
   if (override) remarks.push(`override ${describeEnd(override)}`);
   if (bucket.warning) remarks.push(`▲ ${bucket.warning}`);
 

@@ -86,7 +86,7 @@ function describeGaps(points) {
 }
 
 /** Returns the top of a scale for the values: a round number whose half is round too. */
-function scaleFor(values) {
+export function scaleFor(values) {
   const highest = Math.max(...values, 1);
   const power = 10 ** Math.floor(Math.log10(highest));
   return power * [1, 2, 3, 4, 6, 8, 10].find((factor) => factor * power >= highest);

@@ -7,7 +7,7 @@ import { addBlock, endOverride, unblock } from "./caller-actions.js";
 import { byId, listRow, notice, syncChildren, tag } from "./dom.js";
 import { actionButton } from "./form.js";
 import { describeEnd } from "./format.js";
-import { blockedName } from "./identity.js";
+import { blockedName, blockType } from "./identity.js";
 import { addKey } from "./key-actions.js";
 import { showKeys } from "./keys.js";
 import { countedBy, describeUnit, findLimit, formatNumber, numberOf, titleOf } from "./limits.js";
@@ -56,7 +56,8 @@ function showLists() {
 }
 
 function showList(id, { value: entries, error }, createRow) {
-  const searchTexts = (entry) => [entry.key, entry.limit, entry.user, entry.address];
+  const searchTexts = ({ key, limit, user, address, claim, value }) =>
+    [key, limit, user, address, claim && blockedName({ claim, value })];
   syncChildren(byId(id), visible(id, entries, { searchTexts }), {
     key: (entry) => JSON.stringify(entry),
     create: (entry) => ({ element: createRow(entry) }),
@@ -81,8 +82,9 @@ function createOverrideRow(override) {
 
 function createBlockRow(block) {
   const name = blockedName(block);
-  const link = callerLink(name, block.user ? "user" : "ip");
-  const detail = `${block.user ? "user" : "address"} · ${describeEnd(block)}`;
+  const kind = { user: "user", claim: `claim:${block.claim}`, address: "ip" }[blockType(block)];
+  const link = callerLink(block.value ?? name, kind, name);
+  const detail = `${blockType(block)} · ${describeEnd(block)}`;
   return listRow([link], detail, [actionButton(unblock, { name, targets: [block] })]);
 }
 

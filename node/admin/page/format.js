@@ -62,8 +62,11 @@ export const date = (at) => new Date(at).toLocaleDateString("en-CA");
 /** Formats the local date and time, such as "31 Jan 2030, 14:05". */
 export const dateTime = (at) => new Date(at).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "short" });
 
+/** Says when an override or a block ends. An override of a lifetime quota needs no end. */
+export const describeUntil = (until) => (until ? `until ${dateTime(until)}` : "without an end");
+
 /** Says when an override or a block ends, and who has set it. */
-export const describeEnd = ({ until, by }) => `until ${dateTime(until)}, by ${by}`;
+export const describeEnd = ({ until, by }) => `${describeUntil(until)}, by ${by}`;
 
 /** Joins the first ten names, and counts the others. */
 export function shortList(names) {

@@ -1,10 +1,10 @@
-// Who is behind the name of a caller. A limit can count by anything, but a block only knows users and addresses, so
-// the page must not treat an org as the user with the same name.
+// Who is behind the name of a caller. A limit can count by anything, and a block names a user, a claim or an
+// address, so the page must not treat an org as the user with the same name.
 //
 // A caller is {name, kinds}. Each kind is something that limits count it by, such as "user", "ip" or "claim:org".
 import { call } from "./api.js";
-import { plural, shortList } from "./format.js";
-import { claimOf, kindInWords } from "./limits.js";
+import { plural } from "./format.js";
+import { claimOf } from "./limits.js";
 
 /** Returns the user as which an API key is counted and blocked. */
 export const userOf = (apiKey) => `key:${apiKey.name}`;
@@ -28,15 +28,15 @@ export function isKeyOf(apiKey, name, kind) {
 }
 
 /**
- * Returns the `targets` that block a caller, each {user} or {address}, and the `coverage`, which says exactly whom that
- * blocks. There are no targets if the caller cannot be blocked.
+ * Returns the `targets` that block a caller, each {user}, {address} or {claim, value}, and the `coverage`, which says
+ * exactly whom that blocks. There are no targets if the caller cannot be blocked.
  */
-export function blockTargets({ name, kinds }, keys) {
+export function blockTargets({ name, kinds }) {
   const targets = [];
   const sentences = [];
 
   for (const kind of kinds) {
-    const own = keys.filter((apiKey) => isKeyOf(apiKey, name, kind));
+    const claim = claimOf(kind);
     if (kind === "ip") {
       targets.push({ address: name });
       const place = name.includes(":") ? "in the IPv6 network of" : "at the address";
@@ -44,29 +44,31 @@ export function blockTargets({ name, kinds }, keys) {
     } else if (kind === "user") {
       targets.push({ user: name });
       sentences.push(`This blocks the user ${name}, on all routes with authentication.`);
-    } else if (own.length > 0) {
-      const names = shortList(own.map((apiKey) => apiKey.name));
-      targets.push(...own.map((apiKey) => ({ user: userOf(apiKey) })));
-      sentences.push(
-        `This blocks ${plural(own.length, "API key")} of the ${kindInWords(kind)} ${name}: ${names}.`,
-        "It does not block users with a JWT, or keys that are created later.",
-      );
+    } else if (claim) {
+      targets.push({ claim, value: name });
+      sentences.push(`This blocks everybody whose claim ${claim} is ${name}, also new users and API keys.`);
     }
   }
   return { targets, coverage: sentences.join(" ") };
 }
 
-/** Returns the user or the address of a block. A single IPv4 address is written without /32, as limits write it. */
-export const blockedName = ({ user, address }) => user ?? address.replace(/^([\d.]+)\/32$/, "$1");
+/** Returns whom a block names, such as ann or org=acme. A single IPv4 address has no /32, as in limits. */
+export function blockedName({ user, address, claim, value }) {
+  if (claim) return `${claim}=${value}`;
+  return user ?? address.replace(/^([\d.]+)\/32$/, "$1");
+}
+
+/** Returns what a block selects by: "user", "claim" or "address". */
+export const blockType = (block) => ["user", "claim", "address"].find((field) => block[field]);
 
 /** Returns the same text for a target and for its entry in the list of blocks. */
-export const blockID = (block) => `${block.user ? "user" : "address"} ${blockedName(block)}`;
+export const blockID = (block) => JSON.stringify([blockType(block), block.claim, blockedName(block)]);
 
-/** Says how much of a caller is blocked, or returns "". `blocks` are the entries for its targets. */
-export function describeBlocked(name, targets, blocks) {
-  if (blocks.length === 0) return "";
+/** Says how much of a caller with its `keys` is blocked, or returns "". `blocked` is a Set of results of blockID. */
+export function describeBlocked(caller, blocked) {
+  const isBlocked = (target) => blocked.has(blockID(target));
+  if (blockTargets(caller).targets.some(isBlocked)) return "blocked";
 
-  const isItself = (target) => blockedName(target) === name;
-  if (targets.every(isItself)) return "blocked";
-  return `${blocks.length} of ${plural(targets.length, targets.some(isItself) ? "user" : "key")} blocked`;
+  const blockedKeys = caller.keys.filter((apiKey) => isBlocked({ user: userOf(apiKey) }));
+  return blockedKeys.length > 0 ? `${blockedKeys.length} of ${plural(caller.keys.length, "key")} blocked` : "";
 }

@@ -3,6 +3,13 @@
 import { current } from "./current.js";
 import { count } from "./format.js";
 
+/** The names of the periods of a quota, by its `per`. A lifetime has none. */
+export const periodLabels = {
+  day: { current: "Today", previous: "Yesterday" },
+  week: { current: "This week", previous: "Last week" },
+  month: { current: "This month", previous: "Last month" },
+};
+
 /**
  * Adds `limits` to a state: the limits of all routes and plans, with more fields. `label` is a limit's name in the
  * admin API, `owner` says where it is configured, and `plan` is set if it belongs to a plan.
@@ -43,6 +50,9 @@ export const countedBy = (limit) => (limit.isAnonymous && !limit.key_by.includes
 /** Returns the name of the claim in a result of countedBy, or undefined if that is not a single claim. */
 export const claimOf = (key) => /^claim:([^+]+)$/.exec(key)?.[1];
 
+/** Reports whether a limit is a quota that never resets. The limit can be undefined. */
+export const isLifetime = (limit) => limit?.per === "lifetime";
+
 /** Returns the number that the configuration lists for a plan. What a single caller gets, only the node can say. */
 export function numberFor(limit, plan) {
   if (limit.unlimited_plans?.includes(plan)) return Infinity;
@@ -69,7 +79,7 @@ export function describeUnit({ kind, per, unit = "requests", key_by: keyBy }) {
   const article = per === "hour" ? "an" : "a";
   const period = kind === "concurrency" ? "at once" : `${article} ${per}`;
   const scope = keyBy === "global" ? "in total" : `per ${kindInWords(keyBy)}`;
-  return `${unit} ${period} ${scope}`;
+  return per === "lifetime" ? `${unit} ${scope}, never reset` : `${unit} ${period} ${scope}`;
 }
 
 /** Says for whom a limit is strict, as in "strict except for pro". The result is empty if it is strict for nobody. */

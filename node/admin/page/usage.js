@@ -4,18 +4,12 @@ import { callerLink } from "./caller.js";
 import { current } from "./current.js";
 import { attribute, button, byId, cell, el, notice, rowHeader, syncChildren, tag, text } from "./dom.js";
 import { clock, count, dateTime, plural } from "./format.js";
-import { blockID, blockTargets, describeBlocked, loadKeys } from "./identity.js";
-import { claimOf, countedBy, describeUnit, findLimit, numberOf, titleOf } from "./limits.js";
+import { blockID, describeBlocked, loadKeys } from "./identity.js";
+import { claimOf, countedBy, describeUnit, findLimit, isLifetime, numberOf, periodLabels, titleOf } from "./limits.js";
 import { visible } from "./lists.js";
 import { amount, isNear, isUsedUp, meter, shareOf } from "./meter.js";
 
 const firstRows = 10;
-
-const periodLabels = {
-  day: { current: "Today", previous: "Yesterday" },
-  week: { current: "This week", previous: "Last week" },
-  month: { current: "This month", previous: "Last month" },
-};
 
 const orders = {
   share: (a, b) => shareOf(b) - shareOf(a) || b.used - a.used,
@@ -60,7 +54,10 @@ export function showQuotas(state, me) {
 
   const quota = selectedQuota();
   text(byId("usage-about"), quota ? describeQuota(quota) : "");
-  for (const option of byId("usage-period").options) text(option, periodLabels[quota?.per ?? "month"][option.value]);
+
+  const labels = periodLabels[quota?.per] ?? periodLabels.month;
+  for (const option of byId("usage-period").options) text(option, labels[option.value]);
+  byId("usage-period").hidden = isLifetime(quota);
 }
 
 function describeQuota(quota) {
@@ -84,7 +81,7 @@ export async function loadUsage(entries) {
 
   const request = ++latestRequest;
   const quota = selectedQuota();
-  const period = byId("usage-period").value;
+  const period = isLifetime(quota) ? "current" : byId("usage-period").value;
   const path = `limits/${encodeURIComponent(quota.label)}/usage`;
   attribute(byId("usage-result"), "aria-busy", true);
 
@@ -135,8 +132,7 @@ function markBlocked(rows, blocks, keysByCaller) {
   const blocked = new Set(blocks.map(blockID));
 
   for (const row of rows) {
-    const { targets } = blockTargets({ name: row.key, kinds: [row.kind] }, keysByCaller.get(row.key) ?? []);
-    row.blocked = describeBlocked(row.key, targets, targets.filter((target) => blocked.has(blockID(target))));
+    row.blocked = describeBlocked({ name: row.key, kinds: [row.kind], keys: keysByCaller.get(row.key) ?? [] }, blocked);
   }
 }
 

@@ -8,7 +8,6 @@ import (
 
 	cdppage "github.com/chromedp/cdproto/page"
 	"github.com/chromedp/chromedp"
-	"github.com/chromedp/chromedp/kb"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
@@ -206,7 +205,7 @@ func TestSearchWaitsForTheFirstState(t *testing.T) {
 	}
 }
 
-// A block cannot name an org, so the page blocks its API keys, and nobody else.
+// The page blocks an org by its claim, which stops all its keys and users, and nobody else.
 func TestCustomerWithSeveralKeys(t *testing.T) {
 	t.Parallel()
 	api := startPaidAPI(t, "claim:org")
@@ -214,21 +213,17 @@ func TestCustomerWithSeveralKeys(t *testing.T) {
 	app := api.addKey("app", "acme")
 	stranger := api.addKey("acme", "acme-east") // a key of another org, with the name of this one
 	api.expect(3, web, 200)
-	// The org keyless has only a user with a JWT, so there is no key to block.
-	api.expect(1, api.token("keyless", "default"), 200)
 
 	p := api.openCustomers()
 	p.waitFor("words", has("#usage-about", "requests a month per org"))
-	p.click("#usage tr:nth-child(2) button") // keyless, who has used less than acme
-	p.waitFor("no block without keys", has("#caller-result", "A block needs")+" && "+lacks("[data-action=blockCaller]"))
-	p.press(kb.Escape)
 
 	p.click("#usage button") // the first row: acme
 	p.openForm("blockCaller")
-	p.waitFor("what it covers",
-		has("#action", "2 API keys of the org acme: app, web. It does not block users with a JWT"))
-	p.confirm("Blocked key:app, key:web")
-	p.waitFor("the blocks", has("#usage tr", "2 of 2 keys blocked"))
+	p.waitFor("what it covers", has("#action", "everybody whose claim org is acme"))
+	p.confirm("Blocked org=acme")
+	p.waitFor("the block", has("#usage tr", "blocked")+" && "+has("#blocks", "org=acme"))
+	api.expect(1, api.token("acme", "default"), 403)
+	api.expect(1, api.addKey("new", "acme"), 403)
 	api.expect(1, web, 403)
 	api.expect(1, app, 403)
 	api.expect(1, stranger, 200)
@@ -284,6 +279,69 @@ func TestBlockingAnOrgAsAUserWarns(t *testing.T) {
 	api.expect(1, api.token("acme", "default"), 200) // the gateway knows the org of a JWT only from its usage
 
 	api.openCustomers().submit("addBlock", "not everybody whose claim org is", "by", "user", "value", "acme")
+}
+
+func TestBlocksOfClaims(t *testing.T) {
+	t.Parallel()
+	api := startPaidAPI(t, "claim:org")
+	const org = "<b>a=b</b>" // must stay text, and one value
+	web := api.addKey("web", org)
+	api.addKey("app", org)
+	api.expect(1, web, 200)
+
+	p := api.openCustomers()
+	p.submit("addBlock", "Blocked org="+org, "by", "claim", "claim", "org", "value", org)
+	p.waitFor("the block in the list", has("#blocks li", "org="+org)+" && "+has("#blocks small", "claim"))
+	api.expect(1, web, 403)
+
+	// The list leads to the org, and the org to its keys. A key's dialog says why it is blocked.
+	p.click("#blocks .plain")
+	p.waitFor("the blocked org", has("#caller-title", org)+" && "+has("#caller .notice", "blocked until"))
+	p.click("#caller .rows .plain")
+	p.waitFor("the reason", has("#caller .notice", "blocked as part of org="+org))
+	p.click("#caller .heading button") // Close
+
+	p.submit("unblock", "Unblocked org="+org)
+	api.expect(1, web, 200)
+
+	// The block of a single key shows at its org, and can be ended there.
+	p.submit("addBlock", "Blocked key:web", "by", "user", "value", "key:web")
+	p.waitFor("the blocked key", has("#usage tr", "1 of 2 keys blocked"))
+	p.click("#usage button")
+	p.submit("unblock", "Unblocked key:web")
+	api.expect(1, web, 200)
+	p.expectNoProblems()
+}
+
+func TestLifetimeQuotaHasNoPeriods(t *testing.T) {
+	t.Parallel()
+	api := startAPIWithLimits(t, `[
+      {name: calls, key_by: "claim:org", quota: 1000, per: month, strict: true},
+      {name: credits, key_by: "claim:org", quota: 5, per: lifetime, history_days: 90, strict: true}]`)
+	acme := api.token("acme", "default")
+	api.expect(5, acme, 200)
+	api.expect(1, acme, 429)
+
+	// The choice of the previous period must not carry over to a quota that has none.
+	p := api.openCustomers()
+	p.fill("#usage-period", "previous")
+	p.fill("#usage-quota", "credits")
+	p.waitFor("the credits", hasFirstCaller("acme", "5 of 5", "100%")+" && "+lacks("#usage-period"))
+	p.waitFor("words", has("#usage-about", "requests per org, never reset"))
+
+	p.click("#usage button")
+	p.waitFor("no reset time", has(".buckets li", "credits")+" && !"+has(".buckets li", "resets in"))
+	p.waitFor("days in place of periods", has("#history-range", "Last 30 days")+" && !"+has("#history-range", "month"))
+	p.waitFor("the history", has("#history-amount", "5"))
+
+	p.openForm("raiseLimit")
+	p.waitFor("that it needs no end", has("#action [name=end] :checked", "never"))
+	p.confirm("is 20 without an end", "number", "20")
+	p.waitFor("the override", has(".buckets li", "override without an end")+" && "+has("#overrides", "without an end"))
+	api.expect(1, acme, 200)
+
+	p.submit("resetUsage", "Refunded")
+	p.expectNoProblems()
 }
 
 // holdResponses delays the responses to the page's requests until release is called.
