@@ -721,7 +721,8 @@ components:
         plan: {type: string, description: "For a quota, the plan of the caller's last request"}
         used: {type: integer, format: int64}
         remaining: {type: integer, format: int64, description: Omitted together with `capacity`}
-        reset_s: {type: integer, description: Seconds until the bucket is full again}
+        reset_s: {type: integer, description: "Seconds until the bucket is full again; 0 with `never_resets`"}
+        never_resets: {type: boolean, description: "The limit is a quota with `per: lifetime`"}
         shadow: {type: boolean, description: The limit rejects nothing}
         strict: {type: boolean, description: "Redis counts each request of this caller. Omitted without `allowance`"}
         warning: {type: string, description: Why the bucket or its numbers may not be what was meant}
