@@ -165,6 +165,7 @@ func routeOperation(cfg *config.Config, route *config.Route) operation {
 		Responses:   map[string]any{"default": ref("responses", upstreamResponseName(limited))},
 	}
 	if route.ShowsUsage() {
+		op.Parameters = historyParameters()
 		op.Responses["200"] = usageResponse(limited)
 	}
 	if len(route.Middleware) > 0 {

@@ -177,6 +177,57 @@ func headerComponents() map[string]any {
 	}
 }
 
+// historyParameters describes the query of a route with respond.usage.
+func historyParameters() []parameter {
+	text := map[string]string{"type": "string"}
+	date := map[string]string{"type": "string", "format": "date"}
+
+	return []parameter{
+		{
+			Name:        "by",
+			In:          "query",
+			Description: "Adds `history` to the quotas that keep one. Some of day, route and split, separated by commas",
+			Schema:      text,
+		},
+		{
+			Name:        "from",
+			In:          "query",
+			Description: "With `by`, the first day. The default is the start of the period that has the last day",
+			Schema:      date,
+		},
+		{
+			Name:        "to",
+			In:          "query",
+			Description: "With `by`, the last day. The default is today",
+			Schema:      date,
+		},
+	}
+}
+
+// historySchema describes the history of a quota in [usageResponse].
+func historySchema() map[string]any {
+	text := func(description string) map[string]any {
+		return map[string]any{"type": "string", "description": description}
+	}
+	row := map[string]any{
+		"type":     "object",
+		"required": []string{"key", "day", "route", "split", "used"},
+		"properties": map[string]any{
+			"key":   text("The user or claim by which the quota counts you"),
+			"day":   text("A date in the time zone of the quota, or empty"),
+			"route": text("The name or path of a route, or empty"),
+			"split": text("A value of the requests, such as the model, or empty"),
+			"used":  map[string]any{"type": "integer", "description": "Negative for a refund by an operator"},
+		},
+	}
+
+	return map[string]any{
+		"type":        "array",
+		"items":       row,
+		"description": "Your usage, summed over what `by` leaves out. Omitted without `by`, or if none is kept",
+	}
+}
+
 // usageResponse describes the response of a route with respond.usage. The document is public, so it names no quotas.
 func usageResponse(limited bool) response {
 	numberOrNull := map[string]any{"type": "integer", "nullable": true, "description": "null if the quota is unlimited"}
@@ -194,6 +245,7 @@ func usageResponse(limited bool) response {
 				"nullable":    true,
 				"description": "null if the quota never resets",
 			},
+			"history": historySchema(),
 		},
 	}
 	schema := map[string]any{

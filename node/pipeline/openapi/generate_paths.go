@@ -113,7 +113,7 @@ func (b *pathsBuilder) add(template, method string, op operation) {
 	if op.Summary == "" {
 		op.Summary = strings.ToUpper(method) + " " + template
 	}
-	op.Parameters = parameters(template)
+	op.Parameters = append(parameters(template), op.Parameters...)
 	b.operations[template][method] = op
 }
 

@@ -223,6 +223,7 @@ func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 	notProvoked := []string{
 		"request-timeout", "client-closed-request", "keys-unavailable", "auth-unavailable", "usage-unavailable",
 		"quota-unavailable", "too-many-connections", "internal", "no-upstream",
+		"bad-usage-query", // see TestOwnHistoryMatchesOpenAPI
 	}
 	for _, p := range problem.All() {
 		if !spec.seen[p.Code] && !slices.Contains(notProvoked, p.Code) {
@@ -306,4 +307,33 @@ routes: [{path: /usage, auth_required: true, plans: off, respond: {usage: [a, b]
 		t.Fatal("the response is not documented")
 	}
 	spec.check(node.Get("/usage", "Authorization", "Bearer "+harness.Token(t, "alice")), "GET /usage", 200)
+}
+
+// The quota never resets, so its resets_at is null.
+func TestOwnHistoryMatchesOpenAPI(t *testing.T) {
+	t.Parallel()
+	node, _ := nodetest.Start(t, `
+plans: {default: {name: credits, key_by: user, quota: 5, per: lifetime, history_days: 7}}
+routes:
+  - {path: "/:version/usage", auth_required: true, plans: off, respond: {usage: [credits]}}
+  - {path: /api, auth_required: true, respond: {}}
+`)
+	spec := newOpenAPIChecker(t, node)
+	alice := []string{"Authorization", "Bearer " + harness.Token(t, "alice")}
+	node.Get("/api", alice...)
+
+	var parameters []string
+	for _, parameter := range spec.doc.Paths.Find("/{version}/usage").Get.Parameters {
+		parameters = append(parameters, parameter.Value.Name)
+	}
+	if want := []string{"version", "by", "from", "to"}; !slices.Equal(parameters, want) {
+		t.Errorf("got the parameters %q, want %q", parameters, want)
+	}
+
+	resp := node.Get("/v1/usage?by=day", alice...)
+	if !strings.Contains(resp.Body, `"resets_at":null,"history":[{`) {
+		t.Errorf("got %s, want no reset and a row", resp.Body)
+	}
+	spec.check(resp, "GET /v1/usage", 200)
+	spec.check(node.Get("/v1/usage?by=week", alice...), "GET /v1/usage", 400)
 }

@@ -774,6 +774,7 @@ func TestAccessLogNamesTheSettingOfEachRefusal(t *testing.T) {
 	withoutSetting := []*problem.Problem{
 		problem.BadPath, problem.Trailers, problem.AmbiguousCredentials, problem.NoRoute, problem.ClientClosedRequest,
 		problem.Internal, problem.UpstreamFailed, problem.HTTPVersion, problem.Blocked, problem.UsageUnavailable,
+		problem.BadUsageQuery,
 	}
 	for _, p := range problem.All() {
 		hasCase := slices.ContainsFunc(tests, func(test refusalCase) bool { return test.wantProblem == p })
