@@ -59,6 +59,7 @@ func describeQuota(cfg *config.Config, l *Limit) quotaid.Quota {
 		CostFrom:      l.CostFrom,
 		TimeZone:      l.TimeZone.String(),
 		SeparatePlans: slices.Sorted(maps.Keys(l.PlanIDs())),
+		HistoryDays:   l.HistoryDays,
 	}
 }
 

@@ -59,6 +59,10 @@ func compare(before, after *Quota) (warnings []string) {
 		"gets another cost_from: the current period adds up both kinds of cost")
 	warnIf(before.CostFrom != after.CostFrom && before.isLifetime(),
 		"gets another cost_from: its counts never reset, so they add up both kinds of cost from now on")
+	warnIf(before.HistoryDays > 0 && after.HistoryDays == 0,
+		"loses history_days: its history and its older periods can no longer be listed, so export them first")
+	warnIf(before.HistoryDays > after.HistoryDays && after.HistoryDays > 0,
+		"gets fewer history_days: older days and periods can no longer be listed, so export them first")
 	warnIf(before.Name != after.Name,
 		"gets another name: it keeps its counts, but overrides must be added again under the new name")
 

@@ -27,6 +27,8 @@ type Quota struct {
 	TimeZone string   `json:"time_zone"`
 	// SeparatePlans are the plans whose callers have buckets of their own.
 	SeparatePlans []string `json:"separate_plans,omitempty"`
+	// HistoryDays is history_days, or 0 if the quota has no history.
+	HistoryDays int `json:"history_days,omitzero"`
 
 	Traits Traits `json:"traits"`
 
