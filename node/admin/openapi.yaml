@@ -192,7 +192,9 @@ paths:
           schema: {type: string}
         - name: period
           in: query
-          description: "`current`, `previous`, or the name of one of them, such as 2026-11, 2026-W47 or 2026-11-30"
+          description: >-
+            `current`, `previous`, or the name of one of them, such as 2026-11, 2026-W47, 2026-11-30 or `lifetime`.
+            With `history_days`, also the name of an older period whose days are kept.
           schema: {type: string, default: current}
         - name: top
           in: query
@@ -207,8 +209,10 @@ paths:
           schema: {type: string, enum: [json, csv], default: json}
       responses:
         "200":
-          description: The callers. CSV has only their columns `key`, `used`, `limit`, `plan` and `quota`.
-          headers:
+          description: >-
+            The callers. A lifetime has no `start` and `end`. CSV has only the callers' columns `key`, `used`, `limit`,
+            `plan` and `quota`.
+          headers: &csvHeaders
             X-Usage-Provisional: {description: "With CSV, the field `provisional`", schema: {type: boolean}}
             X-Usage-Counting-Since: {description: "With CSV, the field `counting_since`", schema: {type: string}}
             X-Usage-Warning: {description: "With CSV, the field `warning` if there is one", schema: {type: string}}
@@ -218,6 +222,56 @@ paths:
         "400": {$ref: "#/components/responses/Invalid"}
         "404": {description: There is no such limit, content: *errors}
         "503": {description: "Redis or one of its shards is unavailable, or the list is too long", content: *errors}
+        <<: *access
+
+  /limits/{name}/history:
+    get:
+      operationId: listHistory
+      tags: [Limits]
+      summary: List what callers have used of a quota, by day, route and split
+      description: >-
+        The rows of a whole period add up to the usage of each user or claim. Anonymous callers have none. Usage from
+        before `history_days` was set is a row without a day, and an operator's refund is a negative row without a
+        route. The list is complete, or the response is an error.
+      parameters:
+        - name: name
+          in: path
+          required: true
+          description: The `name` or `id` of a quota with `history_days`
+          schema: {type: string}
+        - name: key
+          in: query
+          description: The user or claim of one caller. Without it, all callers are listed, one such list at a time.
+          schema: {type: string}
+        - name: from
+          in: query
+          description: The first day, in the quota's time zone. The default is the start of the period that has `to`.
+          schema: {type: string, format: date}
+        - name: to
+          in: query
+          description: The last day. The default is today.
+          schema: {type: string, format: date}
+        - name: by
+          in: query
+          description: >-
+            Some of `day`, `route` and `split`, separated by commas. Rows are summed over the others, which are then
+            empty. `key` alone gives each caller's total.
+          schema: {type: string, default: "day,route,split"}
+        - name: format
+          in: query
+          schema: {type: string, enum: [json, csv], default: json}
+      responses:
+        "200":
+          description: >-
+            The rows, ordered by their fields. `from` and `to` leave out the days that have expired or not begun. CSV
+            has only the columns `key`, `day`, `route`, `split` and `used`.
+          headers: *csvHeaders
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/History"}}
+            text/csv: {schema: {type: string}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "404": {description: There is no such limit, content: *errors}
+        "503": {description: "Redis or one of its shards is unavailable, or there are too many rows", content: *errors}
         <<: *access
 
   /overrides:

@@ -35,6 +35,7 @@ func responseTypes() map[string]any {
 		"Certificate": acme.Status{},
 		"Cluster":     status.View{},
 		"Explanation": explain.Result{},
+		"History":     limits.History{},
 		"Refusal":     refusal.Refusal{},
 		"RouteDetail": status.RouteDetail{},
 		"Key":         apikeys.Info{},
