@@ -124,12 +124,14 @@ func (e *Enforcer) ListHistory(ctx context.Context, s *Set, listing HistoryListi
 	query.Quota = &l.Limit
 	query.MaxRows = listing.MaxRows
 
+	mayBeStandIn := false
 	if listing.Key != "" {
 		found, err := s.LookUp(listing.Limit, listing.Key)
 		if err != nil {
 			return History{}, err
 		}
 		query.Key = found.Bucket.Key
+		mayBeStandIn = found.MayBeStandIn
 	}
 
 	if e.countsAlone() {
@@ -138,6 +140,12 @@ func (e *Enforcer) ListHistory(ctx context.Context, s *Set, listing HistoryListi
 	listed, err := e.quotas.ListHistory(ctx, query)
 	if err != nil {
 		return History{}, err
+	}
+
+	// Without a warning, a key that was copied from a list would look like a caller who has used nothing.
+	if mayBeStandIn && len(listed.Rows) == 0 {
+		listed.Warnings = append(listed.Warnings,
+			"if a list or the log has hashed or quoted this key, use the value that the caller has sent")
 	}
 
 	return History{
