@@ -186,7 +186,7 @@ func historyParameters() []parameter {
 		{
 			Name:        "by",
 			In:          "query",
-			Description: "Adds `history` to the quotas that keep one. Some of day, route and split, separated by commas",
+			Description: "Adds `history` to the quotas that keep one: some of day, route and split, with commas",
 			Schema:      text,
 		},
 		{
