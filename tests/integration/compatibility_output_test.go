@@ -125,6 +125,10 @@ func (n names) addJSONOutput(t *testing.T) {
 
 	withRedis := harness.Start(t, text+fmt.Sprintf(`
   - {path: /metered, respond: {}, rate_limit: {name: calls, key_by: ip, quota: 10, per: month}}
+  - path: /billed
+    respond: {}
+    auth_required: true
+    rate_limit: {name: billed, key_by: user, quota: 10, per: month, history_days: 7}
 redis: {addrs: [%q], timeout_ms: 1000}
 `, harness.StartRedis(t).Addr))
 
@@ -164,6 +168,7 @@ redis: {addrs: [%q], timeout_ms: 1000}
 		{command: "limits show", args: []string{"daily", "127.0.0.1"}},
 		{command: "limits reset", args: []string{"daily", "127.0.0.1"}},
 		{command: "limits usage", args: []string{"calls"}, node: withRedis},
+		{command: "limits history", args: []string{"billed"}, node: withRedis},
 		{command: "limits set", args: []string{"daily", "127.0.0.1", "5", "--for", "1h"}},
 		{command: "limits overrides"},
 		{command: "limits unset", args: []string{"daily", "127.0.0.1"}},
