@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
 var errNotStored = errors.New("the usage of all callers is unknown, because there is neither Redis nor a state file")
@@ -28,6 +30,15 @@ func (a *Accuracy) warn(warnings ...string) {
 		if !slices.Contains(a.Warnings, warning) {
 			a.Warnings = append(a.Warnings, warning)
 		}
+	}
+}
+
+// warnOfMaximum warns if the largest of some counts may have stopped counting. One that has reached the maximum can be
+// below it again, because reservations were refunded since.
+func (a *Accuracy) warnOfMaximum(largest int) {
+	if largest >= limiter.MaxQuota/10*9 {
+		a.warn(fmt.Sprintf(
+			"a caller is near %d, beyond which a quota does not count, and may have used more", limiter.MaxQuota))
 	}
 }
 

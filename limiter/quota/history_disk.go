@@ -167,7 +167,7 @@ func (d *disk) readHistory(counts ledger.Table, countKey string, days []history.
 		return storedHistory{}, err
 	}
 
-	stored := storedHistory{withoutDay: count.used}
+	stored := storedHistory{count: count.used, withoutDay: count.used}
 	stored.rows, err = readDays(d.ledger, counts, countKey, days)
 	for _, tokens := range stored.rows {
 		stored.withoutDay -= tokens

@@ -65,6 +65,7 @@ type Row struct {
 // storedHistory is what Redis or the state file has for one count.
 type storedHistory struct {
 	rows       history.Rows
+	count      int
 	withoutDay int // the count minus the sum of its rows
 }
 
@@ -88,6 +89,8 @@ func (s *Set) ListHistory(ctx context.Context, query HistoryQuery) (History, err
 	if err != nil {
 		return History{}, err
 	}
+
+	accuracy.warnOfMaximum(listing.largest)
 	return History{From: listing.From, To: listing.To, Rows: listing.rows, Accuracy: accuracy}, nil
 }
 
@@ -235,8 +238,9 @@ type historyListing struct {
 	periods []Period    // those that overlap the days
 	oldest  history.Day // the first day that is kept
 
-	sums map[Row]int // of the current caller; the keys have only a day, a route and a split
-	rows []Row       // of the earlier callers
+	largest int         // of the counts so far
+	sums    map[Row]int // of the current caller; the keys have only a day, a route and a split
+	rows    []Row       // of the earlier callers
 }
 
 // newHistoryListing finds the days and the periods of a query.
@@ -278,6 +282,7 @@ func newHistoryListing(query HistoryQuery, now time.Time) (*historyListing, erro
 
 // add adds the history of one count of the current caller.
 func (l *historyListing) add(period *Period, stored storedHistory) {
+	l.largest = max(l.largest, stored.count)
 	withoutDay := stored.withoutDay
 
 	for id, used := range stored.rows {

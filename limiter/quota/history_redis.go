@@ -102,6 +102,7 @@ func (r *historyRead) setTotals(reply *redis.Cmd) error {
 
 	// A node without history_days can have let the count expire before its rows.
 	if values[0] != "" {
+		r.count = count.used
 		r.withoutDay = count.used - total
 	}
 	return nil

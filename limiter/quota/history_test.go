@@ -256,6 +256,22 @@ func TestRefundOfAnOperatorIsARowWithoutARoute(t *testing.T) {
 	})
 }
 
+func TestHistoryWarnsOfACountAtTheMaximum(t *testing.T) {
+	inRedisAndOnDisk(t, func(t *testing.T, in storage) {
+		quota := withHistory(limiter.Month)
+		quota.CostFrom = "bytes"
+		quota.IsCostMeasured = true
+		node := in.start(quota).Set
+		reserve(t, node, annOn(quota, "download", "")).commitCost(limiter.MaxQuota)
+		synctest.Wait()
+
+		listed, err := node.ListHistory(t.Context(), wholeHistory(quota))
+		if err != nil || len(listed.Warnings) != 1 || !strings.Contains(listed.Warnings[0], "may have used more") {
+			t.Errorf("got the warnings %q and %v, want one of the maximum", listed.Warnings, err)
+		}
+	})
+}
+
 func TestInventedSplitsShareOneRow(t *testing.T) {
 	inRedisAndOnDisk(t, func(t *testing.T, in storage) {
 		quota := withHistory(limiter.Month)
