@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"slices"
+	"strconv"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/jsonfield"
@@ -16,6 +17,14 @@ func (l *RateLimit) requestValues() KeyBy {
 		return l.KeyBy
 	}
 	return append(slices.Clone(l.KeyBy), l.SplitBy)
+}
+
+// describeHistoryDays returns history_days for a message.
+func (l *RateLimit) describeHistoryDays() string {
+	if l.HistoryDays == 0 {
+		return "none"
+	}
+	return strconv.Itoa(l.HistoryDays)
 }
 
 // validateHistory checks history_days and split_by.

@@ -245,6 +245,7 @@ func (c *Config) validatePlanQuotas() error {
 				mustEqual("key_by", strings.Join(l.config.KeyBy, ", "), strings.Join(first.config.KeyBy, ", ")),
 				mustEqual("cost_from", cmp.Or(l.config.CostFrom, "none"), cmp.Or(first.config.CostFrom, "none")),
 				mustEqual("time_zone", cmp.Or(l.config.TimeZone, "UTC"), cmp.Or(first.config.TimeZone, "UTC")),
+				mustEqual("history_days", l.config.describeHistoryDays(), first.config.describeHistoryDays()),
 			)
 		}
 	}

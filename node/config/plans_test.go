@@ -283,6 +283,7 @@ plans:
 	}
 
 	f("", "time_zone: Asia/Tokyo", "plans.pro.time_zone: must be UTC as in plans.default")
+	f("", "history_days: 30", "plans.pro.history_days: must be none as in plans.default")
 	f("cost_from: bytes", "", "plans.pro.cost_from: must be bytes as in plans.default")
 	f(`key_by: [user, "header:A"]`, `key_by: ["header:A", user]`, "plans.pro.key_by: must be user, header:A as in")
 
