@@ -34,7 +34,7 @@ func (a *app) blocksCommand() *cobra.Command {
 func (a *app) addBlockCommand() *cobra.Command {
 	var caller blockedCaller
 	var hold time.Duration
-	const short = "Block a user, a claim or an address, and end its requests in progress"
+	const short = "Block a user, claim or address, and end its requests"
 	cmd := a.command("add", short, apiFlags, func([]string) error {
 		body := caller.fields()
 		body["for_s"] = hold / time.Second
@@ -102,7 +102,7 @@ func (f *oneClaimFlag) Set(pair string) error {
 func addCallerFlags(cmd *cobra.Command, caller *blockedCaller) *cobra.Command {
 	cmd.Flags().StringVar(&caller.address, "address", "", "an `ADDRESS`, or a network such as 203.0.113.0/24")
 	cmd.Flags().StringVar(&caller.user, "user", "", "a `USER`; the API key shop is the user key:shop")
-	cmd.Flags().Var(&caller.claim, "claim", "everybody whose claim has this value, or is a list with it")
+	cmd.Flags().Var(&caller.claim, "claim", "everybody with this claim, also in a list")
 	return requireOneFlag(cmd, "address", "user", "claim")
 }
 
