@@ -21,7 +21,7 @@ routes:
 		checkErrorContains(t, text, err, wantErr)
 	}
 
-	const refused = "only cost, except and if_json may differ"
+	const refused = "only cost, except, if_json and split_by may differ"
 	f("rps: 10", "cost: 5, except: [10.0.0.0/8]", valid)
 	f("rps: 10", "number_from: 'claim:n'", refused)
 	f("rps: 10, cost_from: 'status:401'", "block_s: 60", refused)

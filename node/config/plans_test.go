@@ -67,7 +67,7 @@ func TestMistakesInPlans(t *testing.T) {
 	f("one name with different numbers", twoPlans+`routes:
   - {path: /a, respond: {}, auth_required: true, rate_limit: {name: q, rps: 1, by_plan: {pro: 5}}}
   - {path: /b, respond: {}, auth_required: true, rate_limit: {name: q, rps: 1, by_plan: {pro: 6}}}`,
-		"only cost, except and if_json may differ")
+		"only cost, except, if_json and split_by may differ")
 
 	// plan_rules assign a plan to callers.
 	f("undeclared plan in a rule", withRule("{plan: gold, addresses: 10.0.0.0/8}"),
