@@ -182,7 +182,7 @@ func (c *Config) budgetWarnings() (warnings []string) {
 }
 
 // validateLimitNames rejects limits with the same name and different values. They share their buckets, so only
-// cost, except and if_json may differ.
+// cost, except, if_json and split_by may differ.
 func (c *Config) validateLimitNames() error {
 	// settings is what must be equal in limits with the same name.
 	type settings struct {
