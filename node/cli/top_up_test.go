@@ -38,8 +38,10 @@ routes:
 	admin.succeeds("limits overrides", `\ncredits +ann +2 +- +admin.token +in effect`)
 	admin.succeeds("limits overrides --json", `"number": 2,\s+"by"`) // until would be between them
 
-	// An end is still possible. Only a change that shortens the override gets a warning.
-	admin.succeeds("limits set credits ann 3 --for 1h", `warning: this replaces "`+noEnd)
+	// An end is still possible, but must not erase the top-up.
+	admin.fails("limits set credits ann 0 --for 1h", `would lose its override "`+noEnd)
+	admin.succeeds("limits unset credits ann", `^ended`)
+	admin.succeeds("limits set credits ann 3 --for 1h", `^credits ann: 3 until`)
 	admin.succeeds("limits show credits ann", `override: 3`+untilAndBy)
 	admin.succeeds("limits set credits ann 2", `^credits ann: `+noEnd+`\n$`)
 
@@ -48,29 +50,34 @@ routes:
 	admin.succeeds("limits set credits typo 2", `warning: "typo" has used nothing yet`)
 }
 
-func TestTopUpSurvivesANewNameOfItsQuota(t *testing.T) {
+func TestTopUpSurvivesAnEditOfItsQuota(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
-	withName := func(name string) string {
+	withKeys := func(keys string) string {
 		return harness.Config{Token: adminToken, Redis: redis.Addr, Sections: `
 routes:
   - path: /a
     auth_required: true
     respond: {}
-    rate_limit: {name: ` + name + `, key_by: user, quota: 1, per: lifetime}
+    rate_limit: {` + keys + `, key_by: user, quota: 1, per: lifetime}
 `}.YAML()
 	}
-	admin := operator{harness.Start(t, withName("credits")), t}
+	admin := operator{harness.Start(t, withKeys("name: credits")), t}
 	harness.WaitForRedis(t, admin.Node)
 	ann := harness.Token(t, "ann")
 	admin.expectStatusWith(200, ann)
 	admin.succeeds("limits set credits ann 2", `^credits ann: 2`)
 
 	admin.Stop()
-	admin = operator{harness.Start(t, withName("coins")), t}
+	admin = operator{harness.Start(t, withKeys("name: coins")), t}
 	harness.WaitForRedis(t, admin.Node)
 	admin.succeeds("limits overrides", `\ncoins +ann +2 .*in effect`)
 	admin.expectStatusWith(200, ann)
 	admin.expectStatusWith(429, ann)
+
+	admin.Stop()
+	admin = operator{harness.Start(t, withKeys("name: coins, cost_from: bytes")), t}
+	harness.WaitForRedis(t, admin.Node)
+	admin.succeeds("limits overrides", `\ncoins +ann +2 .*in effect`)
 	admin.succeeds("limits unset coins ann", `^ended the override of coins ann\n$`)
 }

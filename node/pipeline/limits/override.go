@@ -84,6 +84,11 @@ func (s *Set) WithLabel(e exceptions.Exception) exceptions.Exception {
 // unitOf returns a checksum of the settings that give a limit's number its meaning, for [exceptions.Terms.Unit]. The
 // result is stored, so it must be equal in all releases.
 func unitOf(l *Limit) uint32 {
+	// What a customer has bought stays as long as what they have spent.
+	if l.Window == limiter.Lifetime {
+		return crc32.ChecksumIEEE([]byte(l.Window))
+	}
+
 	settings := fmt.Appendln(nil, l.Kind, l.Period, l.Window, l.Config.KeyBy.String(), l.CostFrom)
 	return crc32.ChecksumIEEE(settings)
 }

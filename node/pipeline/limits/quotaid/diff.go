@@ -63,7 +63,7 @@ func compare(before, after *Quota) (warnings []string) {
 		"loses history_days: its history and its older periods can no longer be listed, so export them first")
 	warnIf(before.HistoryDays > after.HistoryDays && after.HistoryDays > 0,
 		"gets fewer history_days: older days and periods can no longer be listed, so export them first")
-	warnIf(before.Name != after.Name,
+	warnIf(before.Name != after.Name && !before.isLifetime(),
 		"gets another name: it keeps its counts, but overrides must be added again under the new name")
 
 	for _, plan := range slices.Concat(before.SeparatePlans, after.SeparatePlans) {

@@ -143,6 +143,7 @@ func TestDiffPromisesNoEndOfAMixedLifetimeCount(t *testing.T) {
 	before := Quota{ID: "name:credits", Name: "credits", Per: "lifetime"}
 	after := before
 	after.CostFrom = "bytes"
+	after.Name = "coins" // needs no warning, because the overrides stay
 
 	got := Diff([]Quota{before}, []Quota{after})
 
