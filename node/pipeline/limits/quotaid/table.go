@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// retention is how long a table remembers a removed quota. It outlasts the counts, which stay for two months at most.
+// retention is how long a table remembers a removed quota, plus its history_days. It outlasts the counts.
 // The counts of a lifetime quota never expire, so a table remembers such a quota forever.
 const retention = 100 * 24 * time.Hour
 
@@ -214,7 +214,8 @@ func newTable(revision int, entries map[key]Quota, now time.Time) Table {
 	})
 
 	hasExpired := func(q Quota) bool {
-		return !q.RemovedAt.IsZero() && !q.isLifetime() && now.Sub(q.RemovedAt) > retention
+		historyEnd := q.RemovedAt.AddDate(0, 0, q.HistoryDays)
+		return !q.RemovedAt.IsZero() && !q.isLifetime() && now.Sub(historyEnd) > retention
 	}
 	return Table{Revision: revision, Quotas: slices.DeleteFunc(quotas, hasExpired)}
 }

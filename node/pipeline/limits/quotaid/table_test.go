@@ -139,6 +139,21 @@ func TestRemovedLifetimeQuotaIsNeverForgotten(t *testing.T) {
 	}
 }
 
+func TestRemovedQuotaIsRememberedAsLongAsItsHistory(t *testing.T) {
+	original := onRoute("/a/orders", "5", "app")
+	original.HistoryDays = 400
+	moved := onRoute("/b/orders", "5", "app")
+	moved.HistoryDays = 400
+	table, want := load(t, Table{}, noon, original)
+	table, _ = load(t, table, noon, moved)
+	table, _ = load(t, table, noon)
+
+	yearLater := noon.AddDate(1, 0, 0)
+	if _, id := load(t, table.Merge(table, yearLater), yearLater, moved); id != want {
+		t.Errorf("got the ID %s for the restored quota, want %s", id, want)
+	}
+}
+
 func TestDiffPromisesNoEndOfAMixedLifetimeCount(t *testing.T) {
 	before := Quota{ID: "name:credits", Name: "credits", Per: "lifetime"}
 	after := before
