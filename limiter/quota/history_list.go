@@ -18,13 +18,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter/quota/ledger"
 )
 
-const (
-	// maxOwnHistories bounds the histories that a node reads for clients at the same time.
-	maxOwnHistories = 4
-	// ownHistoryTimeout bounds such a read, with its wait for the others.
-	ownHistoryTimeout = 5 * time.Second
-)
-
 // ErrTooManyRows means that a history has more rows than [HistoryQuery.MaxRows].
 var ErrTooManyRows = errors.New("the history has too many rows")
 
@@ -92,36 +85,6 @@ func (s *Set) ListHistory(ctx context.Context, query HistoryQuery) (History, err
 
 	accuracy.warnOfMaximum(listing.largest)
 	return History{From: listing.From, To: listing.To, Rows: listing.rows, Accuracy: accuracy}, nil
-}
-
-// ReadOwnHistory is like [Set.ListHistory] for one caller. It is safe to call for clients, because only a few run at a
-// time, and it does not look for faults. Call [Set.Read] first, which reports this node's usage.
-func (s *Set) ReadOwnHistory(ctx context.Context, query HistoryQuery) ([]Row, error) {
-	listing, err := newHistoryListing(query, s.redisTime(s.now()))
-	if err != nil {
-		return nil, err
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, ownHistoryTimeout)
-	defer cancel()
-
-	select {
-	case s.ownHistories <- struct{}{}:
-		defer func() { <-s.ownHistories }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-
-	switch {
-	case s.disk != nil:
-		err = s.awaitSave(ctx)
-	case s.redis == nil:
-		err = errNotStored
-	}
-	if err == nil {
-		err = s.readHistories(ctx, listing)
-	}
-	return listing.rows, err
 }
 
 // readHistories adds the histories that a listing asks for, one caller after the other.
@@ -238,9 +201,10 @@ type historyListing struct {
 	periods []Period    // those that overlap the days
 	oldest  history.Day // the first day that is kept
 
-	largest int         // of the counts so far
-	sums    map[Row]int // of the current caller; the keys have only a day, a route and a split
-	rows    []Row       // of the earlier callers
+	storedRows int         // how many were read so far
+	largest    int         // of the counts so far
+	sums       map[Row]int // of the current caller; the keys have only a day, a route and a split
+	rows       []Row       // of the earlier callers
 }
 
 // newHistoryListing finds the days and the periods of a query.
@@ -283,6 +247,7 @@ func newHistoryListing(query HistoryQuery, now time.Time) (*historyListing, erro
 // add adds the history of one count of the current caller.
 func (l *historyListing) add(period *Period, stored storedHistory) {
 	l.largest = max(l.largest, stored.count)
+	l.storedRows += len(stored.rows)
 	withoutDay := stored.withoutDay
 
 	for id, used := range stored.rows {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -466,6 +467,40 @@ func TestHistoryMovesFromTheDiskToRedisOnce(t *testing.T) {
 		}
 
 		expectHistory(t, witness, quota, "ann 2000-01-01 chat small 35")
+	})
+}
+
+func TestCallerWithALargeHistoryDelaysOnlyItself(t *testing.T) {
+	inRedisAndOnDisk(t, func(t *testing.T, in storage) {
+		quota := withHistory(limiter.Month)
+		node := in.start(quota).Set
+		const rows = 50
+		for i := range rows {
+			sendRequest(t, node, annOn(quota, "chat", strconv.Itoa(i)))
+		}
+
+		read := func(key string) error {
+			_, err := node.ReadOwnHistory(t.Context(), HistoryQuery{Quota: quota, Key: key, MaxRows: 1})
+			return err
+		}
+
+		start := time.Now()
+		var polls sync.WaitGroup
+		for range 11 {
+			polls.Go(func() { _ = read("ann") })
+		}
+		synctest.Wait()
+
+		if err := read("bob"); err != nil || time.Since(start) > 0 {
+			t.Errorf("another caller got %v after %v, want its history at once", err, time.Since(start))
+		}
+		polls.Wait()
+		if want := 10 * rows * pausePerRow; time.Since(start) != want {
+			t.Errorf("11 reads took %v, want 10 pauses, which are %v", time.Since(start), want)
+		}
+		if err := read(""); err == nil {
+			t.Error("a caller without a key has read the history of all")
+		}
 	})
 }
 

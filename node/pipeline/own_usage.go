@@ -29,7 +29,7 @@ func (req *request) respondWithUsage() error {
 	parameter := func(name string) string { return req.readValue(reqvalue.Name{Kind: reqvalue.Query, Field: name}) }
 	history := limits.HistoryQuery{From: parameter("from"), To: parameter("to"), By: parameter("by")}
 
-	usage, err := req.limits.OwnUsage(req.snapshot.Limits, req.route.Config.Respond.Usage, history)
+	usage, err := req.limits.OwnUsage(req.ctx, req.snapshot.Limits, req.route.Config.Respond.Usage, history)
 	if err != nil {
 		return err
 	}

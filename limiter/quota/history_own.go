@@ -1,0 +1,88 @@
+package quota
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"time"
+)
+
+// Clients can read their own history as often as their rate allows, and can make it large by inventing splits. So each
+// caller has one read at a time, followed by a pause that grows with the rows read, and few callers read at once.
+const (
+	maxOwnReads = 4
+	// pausePerRow is several times what a row costs Redis and the node together.
+	pausePerRow = 20 * time.Microsecond
+	// ownReadTimeout bounds the wait for a read, and then the read.
+	ownReadTimeout = 5 * time.Second
+)
+
+// ownReads are the reads of histories that clients have asked for.
+type ownReads struct {
+	permits chan struct{} // has a value for each running read
+	turns   sync.Map      // by caller, a chan struct{} that is closed after its read and the pause
+}
+
+// awaitTurn waits until the caller has no other read, and returns the function that ends its turn.
+func (o *ownReads) awaitTurn(ctx context.Context, c caller) (end func(), _ error) {
+	own := make(chan struct{})
+	for {
+		other, isTaken := o.turns.LoadOrStore(c, own)
+		if !isTaken {
+			return func() {
+				o.turns.Delete(c)
+				close(own)
+			}, nil
+		}
+
+		select {
+		case <-other.(chan struct{}):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// ReadOwnHistory is like [Set.ListHistory] for one caller. It is safe to call for clients, and does not look for
+// faults. Call [Set.Read] first, which reports this node's usage.
+func (s *Set) ReadOwnHistory(ctx context.Context, query HistoryQuery) ([]Row, error) {
+	if query.Key == "" {
+		return nil, errors.New("the caller has no key") // the query would list all callers
+	}
+	listing, err := newHistoryListing(query, s.redisTime(s.now()))
+	if err != nil {
+		return nil, err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, ownReadTimeout)
+	defer cancel()
+
+	endTurn, err := s.ownReads.awaitTurn(ctx, caller{limitID: query.Quota.ID, key: strings.Clone(query.Key)})
+	if err != nil {
+		return nil, err
+	}
+	defer func() { time.AfterFunc(time.Duration(listing.storedRows)*pausePerRow, endTurn) }()
+
+	select {
+	case s.ownReads.permits <- struct{}{}:
+		defer func() { <-s.ownReads.permits }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+
+	// A read that has begun is not canceled with its request. Otherwise a client could avoid the pause.
+	ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), ownReadTimeout)
+	defer cancel()
+
+	switch {
+	case s.disk != nil:
+		err = s.awaitSave(ctx)
+	case s.redis == nil:
+		err = errNotStored
+	}
+	if err == nil {
+		err = s.readHistories(ctx, listing)
+	}
+	return listing.rows, err
+}
