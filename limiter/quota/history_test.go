@@ -186,6 +186,34 @@ func TestUsageFromBeforeTheHistoryHasNoDay(t *testing.T) {
 	})
 }
 
+func TestExpiryIsRestoredAfterANodeWithoutHistoryHasWritten(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		quota := withHistory(limiter.Month)
+		without := withHistory(limiter.Month)
+		without.HistoryDays = 0
+		redis := newRedisInBubbleTime(t)
+		node := startWithLedger(t, nodeOptions(redis, 1), newFakeDisk(), quota)
+		time.Sleep(time.Second)
+
+		expectLongLife := func(when string) {
+			t.Helper()
+			synctest.Wait()
+			if ttl := redis.TTL("rate:test:{q:ann:2000-01}:count"); ttl < days(400) {
+				t.Errorf("%s, the count lives for %v, want over 400 days", when, ttl)
+			}
+		}
+
+		sendRequest(t, node.Set, annOn(without, "chat", ""))
+		time.Sleep(rolloutTime)
+		expectLongLife("after a rollout")
+
+		node.UseQuotas([]*limiter.Limit{without})
+		sendRequest(t, node.Set, annOn(without, "chat", ""))
+		node.UseQuotas([]*limiter.Limit{quota})
+		expectLongLife("after an edit that was undone")
+	})
+}
+
 func TestHistoryExpiresWithItsPeriod(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		quota := withHistory(limiter.Month)

@@ -3,6 +3,7 @@ package quota
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"strconv"
 	"sync"
@@ -22,7 +23,7 @@ const (
 	rolloutTime = 15 * time.Minute
 	// extendRetry is the pause after a failed extension.
 	extendRetry = time.Minute
-	// extendedTime is how long Redis remembers an extension, so that a node that starts need not repeat it.
+	// extendedTime is how long Redis remembers an extension, so that a node that starts need not repeat all of it.
 	extendedTime = 24 * time.Hour
 )
 
@@ -108,29 +109,27 @@ func (s *Set) expireTables() error {
 func (s *Set) extendUntilClosed() {
 	var afterRollout <-chan time.Time
 	for {
-		isLast := false
 		select {
 		case <-s.ctx.Done():
 			return
 		case <-s.keeper.isDue:
 			afterRollout = time.After(rolloutTime)
 		case <-afterRollout:
-			isLast = true
 		}
 
 		for _, l := range s.keeper.currentQuotas() {
-			s.extendPatiently(l, isLast)
+			s.extendPatiently(l)
 		}
 	}
 }
 
 // extendPatiently repeats [Set.extendInRedis] until it succeeds, the Set is closed, or the configuration changes.
-func (s *Set) extendPatiently(l *limiter.Limit, isLast bool) {
+func (s *Set) extendPatiently(l *limiter.Limit) {
 	isLogged := false
 	for len(s.keeper.isDue) == 0 {
 		pause := lossInterval
 		if s.health.IsAvailable() {
-			err := s.extendInRedis(l, isLast)
+			err := s.extendInRedis(l)
 			if err == nil || s.ctx.Err() != nil {
 				return
 			}
@@ -150,19 +149,22 @@ func (s *Set) extendPatiently(l *limiter.Limit, isLast bool) {
 
 // extendInRedis makes the counts of a quota, and their histories, live at least as long as they would if they were
 // written now. A lifetime is left alone, because its rows have no common expiry.
-func (s *Set) extendInRedis(l *limiter.Limit, isLast bool) error {
+func (s *Set) extendInRedis(l *limiter.Limit) error {
 	if l.Window == limiter.Lifetime {
-		return nil
-	}
-
-	markerKey := s.prefix + "history-days:" + l.ID
-	marker := strconv.Itoa(l.HistoryDays)
-	if s.redis.Get(s.ctx, markerKey).Val() == marker {
 		return nil
 	}
 
 	now := s.redisTime(s.now())
 	periods := periodsByName(l, now)
+
+	// Since the last extension, only the current and the previous period can have got another expiry.
+	markerKey := s.prefix + "history-days:" + l.ID
+	marker := strconv.Itoa(l.HistoryDays)
+	isMarked := s.redis.Get(s.ctx, markerKey).Val() == marker
+	if isMarked {
+		currentStart := PeriodAt(l, now).Start
+		maps.DeleteFunc(periods, func(_ string, p Period) bool { return p.End.Before(currentStart) })
+	}
 
 	var sendErr error
 	pipe := s.redis.Pipeline()
@@ -195,7 +197,7 @@ func (s *Set) extendInRedis(l *limiter.Limit, isLast bool) error {
 		return err
 	}
 
-	if isLast {
+	if !isMarked {
 		pipe.Set(s.ctx, markerKey, marker, extendedTime)
 	}
 	send()
