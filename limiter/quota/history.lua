@@ -20,7 +20,9 @@ local function open_history(key)
   if type(total) == "table" then
     return nil
   end
-  return {key = key, changes = {total = tonumber(total or "") or 0}, has_new_row = false}
+
+  -- A new hash needs its expiry even if it gets no row.
+  return {key = key, changes = {total = tonumber(total or "") or 0}, has_new_row = not total}
 end
 
 -- Returns the number in a field, or nil if there is none.

@@ -240,6 +240,25 @@ func TestHistoryExpiresWithItsPeriod(t *testing.T) {
 	})
 }
 
+func TestHistoryWithoutRowsExpiresToo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ann := annOn(withHistory(limiter.Month), "chat", "")
+		redis := newRedisInBubbleTime(t)
+		node := startManualNode(t, redis)
+
+		// The request is refunded, so the next call only rolls back one that has never run.
+		lost := startCheck(node, ann)
+		failCall(node, lost, errors.New("connection reset"))
+		lost.items[0].counter.add(lost.items[0].row, -1)
+		node.send([]*call{startSync(node)})
+
+		redis.FastForward(days(31 + 400 + 1))
+		if keys := redis.Keys(); len(keys) > 0 {
+			t.Errorf("Redis still has %q", keys)
+		}
+	})
+}
+
 func TestOldDaysOfALifetimeJoinTheRowWithoutADay(t *testing.T) {
 	inRedisAndOnDisk(t, func(t *testing.T, in storage) {
 		quota := withHistory(limiter.Lifetime)
