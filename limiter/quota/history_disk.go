@@ -2,6 +2,7 @@ package quota
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -16,6 +17,8 @@ import (
 // writes its count. Package ledger describes the format.
 
 const monthLayout = "2006-01"
+
+var errUnreadableHistory = errors.New("cannot read the history of a quota")
 
 // dayRecordOf returns where the state file has one day of the history of a count.
 func dayRecordOf(counts ledger.Table, countKey string, day history.Day) ledger.Count {
@@ -36,11 +39,11 @@ func expiryOfMonth(period *Period, month string, historyDays int) time.Time {
 // readDay adds the rows in a record of the state file to rows.
 func readDay(file *ledger.Ledger, record ledger.Count, rows history.Rows) error {
 	value, err := file.Get(record.Table, record.Key)
-	if err != nil || value == "" {
-		return err
+	if err == nil && value != "" {
+		err = json.Unmarshal([]byte(value), &rows)
 	}
-	if err := json.Unmarshal([]byte(value), &rows); err != nil {
-		return fmt.Errorf("the history of a quota is damaged: %w", err)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errUnreadableHistory, err)
 	}
 	return nil
 }

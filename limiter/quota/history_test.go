@@ -499,6 +499,20 @@ func TestFailedSaveNeitherLosesNorRepeatsRows(t *testing.T) {
 	})
 }
 
+func TestUnreadableHistoryDoesNotStopTheSaveOfItsCount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		quota := withHistory(limiter.Month)
+		disk := newFakeDisk()
+		node := startOnDisk(t, disk, quota).Set
+		sendRequest(t, node, annOn(quota, "chat", ""))
+
+		disk.setFaults(func() error { return errDiskFull }, noFault)
+		time.Sleep(time.Second)
+
+		expectExport(t, startOnDisk(t, disk.afterKill(), quota).Set, quota, CurrentPeriod, 1, "did not stop cleanly")
+	})
+}
+
 func TestHistoryMovesFromTheDiskToRedisOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		quota := withHistory(limiter.Week)

@@ -3,6 +3,7 @@ package quota
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -191,9 +192,12 @@ func (s *Set) save() error {
 	var loadErr error
 	for batch := range slices.Chunk(dirty, countsPerWrite) {
 		loadErr = cmp.Or(loadErr, s.loadAll(batch))
-		if err := s.saveBatch(batch); err != nil {
+
+		err := s.saveBatch(batch)
+		if err != nil && !errors.Is(err, errUnreadableHistory) {
 			return err
 		}
+		loadErr = cmp.Or(loadErr, err)
 	}
 	return loadErr
 }
@@ -219,6 +223,7 @@ func (s *Set) saveBatch(counters []*counter) error {
 	written := make(map[*counter]savedCount, len(counters))
 	change := s.startChange()
 	change.Rows = map[ledger.RowGroup]int{}
+	var daysErr error // a history that cannot be read must not keep any count from being saved
 
 	for _, c := range counters {
 		s.mu.Lock()
@@ -254,9 +259,7 @@ func (s *Set) saveBatch(counters []*counter) error {
 		count.Value = current.format()
 		change.Counts = append(change.Counts, count)
 
-		if err := s.prepareDays(c, count, taken); err != nil {
-			return err
-		}
+		daysErr = cmp.Or(daysErr, s.prepareDays(c, count, taken))
 	}
 
 	if err := s.saveWithDays(change); err != nil {
@@ -266,7 +269,7 @@ func (s *Set) saveBatch(counters []*counter) error {
 	for c, count := range written {
 		s.noteSaved(c, count)
 	}
-	return nil
+	return daysErr
 }
 
 // rowGroupOf returns the rows among which a new row of c counts, and whether maxRows applies to them. The store must be
