@@ -10,7 +10,6 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
-	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/limiter/quota/history"
 	"github.com/go-api-gateway-pro/gateway/limiter/quota/ledger"
 )
@@ -123,9 +122,9 @@ func (s *Set) sendTables(counts *ledger.Ledger, name string) error {
 		switch {
 		case isHistory:
 			args.HistoryTTL = max(args.HistoryTTL, ttl)
-		case table.Period == limiter.Lifetime:
+		case neverExpires(table.LimitID, table.Period):
 			args.TTL = int(lifetimeRetention / time.Second)
-			args.IsForever = neverExpires(table.LimitID, table.Period)
+			args.IsForever = true
 		default:
 			args.TTL = ttl
 		}

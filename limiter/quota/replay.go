@@ -168,8 +168,8 @@ func (s *Set) replayBatch(batch []replay) (firstErr error) {
 // more, it leaves out all that they can have charged, so that nothing is billed twice.
 func (r replay) args(now time.Time) scriptArgs {
 	args := scriptArgs{
-		TTL:       int(r.ExpiresAt.Sub(now) / time.Second),
-		IsForever: r.IsForever,
+		TTL:       int(cmp.Or(r.ReceiptsExpireAt, r.ExpiresAt).Sub(now) / time.Second),
+		IsForever: !r.ReceiptsExpireAt.IsZero(),
 		Report:    r.Tokens,
 		Taken:     r.Taken,
 		Refunded:  r.Refunded,

@@ -230,7 +230,7 @@ func (s *Set) saveBatch(counters []*counter) error {
 		saved, isLoaded := s.disk.saved[c]
 		_, isDirty := s.dirty[c]
 		current := savedCount{used: c.unreported, terms: c.lastRequest.terms}
-		count := ledger.Count{Table: tableOf(c), Key: c.key, ExpiresAt: expiryOf(c)}
+		count := ledger.Count{Table: tableOf(c), Key: c.key, ExpiresAt: expiryOf(c, change.Now)}
 		group, isBounded := rowGroupOf(c)
 		var taken takenRows
 		if isLoaded && isDirty {
@@ -308,8 +308,13 @@ func hasInventedKeys(l *limiter.Limit) bool {
 // address, with the same scope and "ip:" before its ID.
 func isOfAnonymous(limitID string) bool { return strings.HasPrefix(limitID, "ip:") }
 
-// expiryOf returns until when the disk keeps the count of c. The store must be locked.
-func expiryOf(c *counter) time.Time { return c.period.End.Add(retention(c.limit) + expiryMargin) }
+// expiryOf returns until when the count of c is kept if it is written at a date, as in Redis. The store must be locked.
+func expiryOf(c *counter, date time.Time) time.Time {
+	if c.period.IsLifetime() && isOfAnonymous(c.limit.ID) {
+		return date.Truncate(days(1)).Add(days(1) + anonymousLifetime) // changes the index only once a day
+	}
+	return c.period.End.Add(retention(c.limit) + expiryMargin)
+}
 
 // noteSaved records what the disk has for a counter.
 func (s *Set) noteSaved(c *counter, count savedCount) {

@@ -219,10 +219,11 @@ func (s *Set) collectUnsent(includesDirty bool) (changes map[string]*ledger.Unse
 
 // recordOfLocked returns a new record of a counter that has no call in progress.
 func (s *Set) recordOfLocked(c *counter) *ledger.Unsent {
+	date := s.redisTime(s.now())
 	request := c.lastRequest
 	usage := &ledger.Unsent{
 		Period:    c.period.Name,
-		ExpiresAt: expiryOf(c).UTC(),
+		ExpiresAt: expiryOf(c, date).UTC(),
 		Tokens:    c.unreported,
 		Taken:     c.taken,
 		Refunded:  c.refunded,
@@ -233,7 +234,6 @@ func (s *Set) recordOfLocked(c *counter) *ledger.Unsent {
 		Claimed:   request.terms.Claimed,
 	}
 
-	date := s.redisTime(s.now())
 	if args := c.historyArgs(date); args.key != "" {
 		usage.History = &ledger.UnsentHistory{
 			Rows:      c.history.unreported(),
@@ -241,9 +241,8 @@ func (s *Set) recordOfLocked(c *counter) *ledger.Unsent {
 			ExpiresAt: date.Add(time.Duration(args.TTL) * time.Second).UTC(),
 		}
 	}
-	if c.period.IsLifetime() {
-		usage.ExpiresAt = date.Add(c.timeToLive(date)).UTC()
-		usage.IsForever = neverExpires(c.limit.ID, c.period.Name)
+	if neverExpires(c.limit.ID, c.period.Name) {
+		usage.ReceiptsExpireAt = date.Add(lifetimeRetention).UTC()
 	}
 	if request.at != 0 {
 		usage.TermsAt = s.redisTime(request.at).UnixMicro()

@@ -7,6 +7,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
 const (
@@ -143,6 +145,11 @@ func (x *index) addCount(tableName string, count Count) {
 func (x *index) addLoss(loss Loss, now time.Time) {
 	isSame := func(known Loss) bool {
 		return known.Period == loss.Period && known.Cause == loss.Cause && known.LimitID == loss.LimitID
+	}
+
+	// A lifetime outlasts the record of its first crash, so its warning names the latest.
+	if loss.Period == limiter.Lifetime && loss.Cause == Crash {
+		x.Losses = slices.DeleteFunc(x.Losses, isSame)
 	}
 	if !slices.ContainsFunc(x.Losses, isSame) {
 		loss.At = now.UTC()

@@ -26,8 +26,9 @@ type Unsent struct {
 	ExpiresAt time.Time `json:"expires_at"`
 	Tokens    int       `json:"tokens"` // negative for a refund; as if none of FailedCalls had run
 
-	// IsForever means that the count never expires. ExpiresAt then applies only to the record and to its receipts.
-	IsForever bool `json:"forever,omitzero"`
+	// ReceiptsExpireAt is only set if the count never expires. The record must not be replayed afterwards. ExpiresAt is
+	// then far in the future, because a release without lifetimes would give the count that expiry.
+	ReceiptsExpireAt time.Time `json:"receipts_expire_at,omitzero"`
 
 	History *UnsentHistory `json:"history,omitempty"` // nil if the count has none
 
