@@ -33,14 +33,23 @@ type redisCluster struct {
 // startRedisCluster starts the servers. Each has the user "gateway", with only the documented rights.
 func startRedisCluster(t *testing.T) *redisCluster {
 	t.Helper()
+	return startRedisClusterBehind(t, func(addr string) string { return addr })
+}
+
+// startRedisClusterBehind is like [startRedisCluster], but each server sends its clients to the address that announced
+// returns for it, such as that of a relay.
+func startRedisClusterBehind(t *testing.T, announced func(addr string) string) *redisCluster {
+	t.Helper()
 	requireRedisSetting(t, "Redis Cluster", "cluster-port")
 
 	shards := &redisCluster{t: t}
 	for range masters + 1 {
 		ports := testutil.Ports(t, 2) // for clients and for the other servers
+		_, announcedPort, _ := strings.Cut(announced(testutil.Loopback(ports[0])), ":")
 		shards.ports = append(shards.ports, ports[0])
 		shards.servers = append(shards.servers, harness.StartRedisServer(t, ports[0], "--cluster-enabled", "yes",
 			"--cluster-port", strconv.Itoa(ports[1]), "--cluster-announce-ip", "127.0.0.1",
+			"--cluster-announce-port", announcedPort,
 			"--cluster-node-timeout", "600000", // only the test starts a failover
 			"--repl-diskless-sync-delay", "0"))
 	}

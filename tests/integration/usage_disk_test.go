@@ -25,9 +25,9 @@ routes:
 }
 
 // startWithSameDisk starts a process in the place of one that has ended.
-func startWithSameDisk(t *testing.T, ended *harness.Node) *harness.Node {
+func startWithSameDisk(t *testing.T, ended *harness.Node, env ...string) *harness.Node {
 	t.Helper()
-	node := harness.StartProgram(t, os.Args[0], ended.File)
+	node := harness.StartProgram(t, os.Args[0], ended.File, env...)
 	node.Token = adminToken
 	return node
 }

@@ -26,10 +26,16 @@ import (
 func writeZone(t *testing.T, midnight time.Time) string {
 	t.Helper()
 	const secondsPerDay = 24 * 60 * 60
+	return writeZoneAt(t, secondsPerDay-midnight.Unix()%secondsPerDay)
+}
+
+// writeZoneAt is like [writeZone] for a zone that is this many seconds ahead of UTC.
+func writeZoneAt(t *testing.T, offset int64) string {
+	t.Helper()
 
 	// This is version 1 of the format in RFC 8536: a header, six counts, and one fixed offset with its name.
 	zone := append([]byte("TZif"), make([]byte, 16)...)
-	for _, number := range []int64{0, 0, 0, 0, 1, 4, secondsPerDay - midnight.Unix()%secondsPerDay} {
+	for _, number := range []int64{0, 0, 0, 0, 1, 4, offset} {
 		zone = binary.BigEndian.AppendUint32(zone, uint32(number))
 	}
 	zone = append(zone, "\x00\x00TST\x00"...)
