@@ -121,6 +121,9 @@ func (a *app) setLimitCommand() *cobra.Command {
 			if err != nil {
 				return usageError("NUMBER: must be a whole number or unlimited, got %q", args[2])
 			}
+			if strings.HasPrefix(args[2], "+") {
+				return usageError("NUMBER: must be the new total, not what is added to it, got %q", args[2])
+			}
 			request.Number = &number
 		}
 		if cmd.Flags().Changed("for") {

@@ -1,6 +1,8 @@
 package cli_test
 
 import (
+	"net/http"
+	"net/http/httptest"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -38,6 +40,11 @@ routes:
 	admin.succeeds("limits overrides", `\ncredits +ann +2 +- +admin.token +in effect`)
 	admin.succeeds("limits overrides --json", `"number": 2,\s+"by"`) // until would be between them
 
+	// The number is not the purchase.
+	expectOutputWithEnv(t, admin.env(), exitUsage, `must be the new total`, "limits", "set", "credits", "ann", "+5")
+	admin.succeeds("limits set credits ann 1", `warning: this lowers the caller's total from 2; to add 1, set 3`)
+	admin.succeeds("limits set credits ann 2", `^credits ann: `+noEnd+`\n$`)
+
 	// An end is still possible, but must not erase the top-up.
 	admin.fails("limits set credits ann 0 --for 1h", `would lose its override "`+noEnd)
 	admin.succeeds("limits unset credits ann", `^ended`)
@@ -53,12 +60,15 @@ routes:
 func TestTopUpSurvivesAnEditOfItsQuota(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
+	upstream := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer upstream.Close()
+
 	withKeys := func(keys string) string {
 		return harness.Config{Token: adminToken, Redis: redis.Addr, Sections: `
 routes:
   - path: /a
     auth_required: true
-    respond: {}
+    upstream: ` + upstream.URL + `
     rate_limit: {` + keys + `, key_by: user, quota: 1, per: lifetime}
 `}.YAML()
 	}
