@@ -221,6 +221,8 @@ func (s *Server) wrongBlockedClaimHint(block exceptions.Subject) string {
 	switch {
 	case block.Claim != strings.TrimSpace(block.Claim) || block.Value != strings.TrimSpace(block.Value):
 		return "the name or the value begins or ends with a space, which a caller's claim must have too"
+	case strings.HasPrefix(block.Claim, "claim:"):
+		return "this blocks a claim whose name begins with claim:; unlike in key_by, write only the name"
 	case strings.Contains(block.Value, "*"):
 		return "there are no wildcards, so this blocks only the exact value"
 	case strings.Contains(block.Value, ","):

@@ -68,6 +68,7 @@ func TestMistakesInBlocksOfClaims(t *testing.T) {
 	admin.succeeds("blocks list --json", `^\[\]\n$`)
 
 	// These are valid, but probably not what was meant.
+	admin.succeeds(add+"claim:org=acme", `warning: .* write only the name`)
 	admin.succeeds(add+"org=acme*", `warning: there are no wildcards`)
 	admin.succeeds(add+"org=acme,beta", `warning: .* add a block for each`)
 	admin.succeeds("blocks add --for 1h --user acme", `warning: .* use --claim org=acme`)
