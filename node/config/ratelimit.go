@@ -39,7 +39,7 @@ type RateLimit struct {
 	KeyBy       KeyBy `yaml:"key_by" is:"single"`
 	RPS         int   `yaml:"rps" is:"amount placeholder"`
 	Rate        int   `yaml:"rate" is:"amount placeholder"`
-	Quota       int   `yaml:"quota" is:"amount unlimited placeholder" zero:"to only count, write unlimited; for no limit, write off instead of the section"`
+	Quota       int   `yaml:"quota" is:"amount unlimited placeholder" zero:"to allow nothing, write 1 with by_plan: {default: 0}; to only count, write unlimited; for no limit, write off instead of the section"`
 	Concurrency int   `yaml:"concurrency" is:"amount placeholder"`
 
 	// Per is the period. For a rate, it is second (the default), minute, hour or day. For a quota, it is day, week,
