@@ -21,6 +21,11 @@ import (
 // ErrTooManyRows means that a history has more rows than [HistoryQuery.MaxRows].
 var ErrTooManyRows = errors.New("the history has too many rows")
 
+// expiredError wraps the [check.FieldError] of a query whose days have all expired.
+type expiredError struct{ error }
+
+func (e expiredError) Unwrap() error { return e.error }
+
 // HistoryQuery selects rows of a history.
 type HistoryQuery struct {
 	Quota *limiter.Limit // must have a history
@@ -28,6 +33,8 @@ type HistoryQuery struct {
 
 	// From and To are the first and the last day. By default, To is today, and From is the first day of its period.
 	From, To history.Day
+	// Period replaces From and To unless it is empty, see [UsageQuery.Period].
+	Period string
 	// The rows are summed over what is not set here.
 	ByDay, ByRoute, BySplit bool
 
@@ -210,8 +217,16 @@ type historyListing struct {
 // newHistoryListing finds the days and the periods of a query.
 func newHistoryListing(query HistoryQuery, now time.Time) (*historyListing, error) {
 	l := query.Quota
-	kept := periodsWithHistory(l, now)
+	if query.Period != "" {
+		period, err := findPeriod(l, query.Period, now)
+		if err != nil {
+			return nil, err
+		}
+		query.From = period.firstDay()
+		query.To = period.lastDay()
+	}
 
+	kept := periodsWithHistory(l, now)
 	today := kept[0].dayAt(now)
 	oldest := kept[len(kept)-1].firstDay()
 	if l.Window == limiter.Lifetime {
@@ -230,7 +245,8 @@ func newHistoryListing(query HistoryQuery, now time.Time) (*historyListing, erro
 	case from > today:
 		return nil, check.Errorf("from", "must be at most %s, which is today in %s, got %s", today, location(l), from)
 	case to < oldest:
-		return nil, check.Errorf("to", "must be at least %s, because earlier days have expired, got %s", oldest, to)
+		return nil, expiredError{check.Errorf("to",
+			"must be at least %s, because earlier days have expired, got %s", oldest, to)}
 	}
 
 	query.From = max(from, oldest)

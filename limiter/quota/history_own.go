@@ -18,6 +18,9 @@ const (
 	ownReadTimeout = 5 * time.Second
 )
 
+// ErrExpired means that all the days that a client has asked for have expired.
+var ErrExpired = errors.New("these days have expired")
+
 // ownReads are the reads of histories that clients have asked for.
 type ownReads struct {
 	permits chan struct{} // has a value for each running read
@@ -51,6 +54,9 @@ func (s *Set) ReadOwnHistory(ctx context.Context, query HistoryQuery) ([]Row, er
 		return nil, errors.New("the caller has no key") // the query would list all callers
 	}
 	listing, err := newHistoryListing(query, s.redisTime(s.now()))
+	if _, hasExpired := errors.AsType[expiredError](err); hasExpired {
+		return nil, ErrExpired
+	}
 	if err != nil {
 		return nil, err
 	}

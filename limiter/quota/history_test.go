@@ -596,6 +596,8 @@ func TestQuerySelectsAndSumsRows(t *testing.T) {
 		expectRows(t, node, query("ann", "2000-01-31", "2100-01-01"), "ann 6")
 		expectRows(t, node, query("nobody", "", ""))
 
+		expectRows(t, node, HistoryQuery{Quota: quota, Key: "ann", Period: PreviousPeriod, MaxRows: 1}, "ann 6")
+
 		byRoute := query("ann", "1999-01-01", "")
 		byRoute.ByRoute = true
 		expectRows(t, node, byRoute, "ann chat 3", "ann search 6")

@@ -44,10 +44,15 @@ func (s *Server) listHistory(c fiber.Ctx) error {
 	defer cancel()
 
 	listing := limits.HistoryListing{
-		HistoryQuery: limits.HistoryQuery{From: c.Query("from"), To: c.Query("to"), By: c.Query("by")},
-		Limit:        name,
-		Key:          c.Query("key"),
-		MaxRows:      rowsPerCaller * s.opts.MaxListedCallers,
+		HistoryQuery: limits.HistoryQuery{
+			From:   c.Query("from"),
+			To:     c.Query("to"),
+			Period: c.Query("period"),
+			By:     c.Query("by"),
+		},
+		Limit:   name,
+		Key:     c.Query("key"),
+		MaxRows: rowsPerCaller * s.opts.MaxListedCallers,
 	}
 	history, err := s.opts.Limits.ListHistory(ctx, s.opts.Snapshot().Limits, listing)
 	if errors.Is(err, quota.ErrTooManyRows) {

@@ -251,6 +251,10 @@ paths:
           in: query
           description: The last day. The default is today.
           schema: {type: string, format: date}
+        - name: period
+          in: query
+          description: Instead of `from` and `to`, all days of a period, which is named as for the usage
+          schema: {type: string}
         - name: by
           in: query
           description: >-

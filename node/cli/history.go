@@ -33,17 +33,18 @@ func (a *app) historyCommand() *cobra.Command {
 NAME is a quota with history_days, and KEY is one of its callers. A DAY looks
 like 2026-11-30. The rows are summed over what --by leaves out.`
 	cmd.Example = `  gateway limits history calls acme --by day
-  gateway limits history calls --from 2026-11-01 --to 2026-11-30 --csv`
+  gateway limits history calls --period previous --csv`
 
 	cmd.Flags().StringVar(&flags.From, "from", "", "the first `DAY` (default: the start of the period)")
 	cmd.Flags().StringVar(&flags.To, "to", "", "the last `DAY` (default: today)")
+	cmd.Flags().StringVar(&flags.Period, "period", "", "all days of a `PERIOD`, such as previous")
 	cmd.Flags().StringVar(&flags.By, "by", "day,route,split", "the `COLUMNS`")
 	cmd.Flags().BoolVar(&flags.isCSV, "csv", false, "print CSV")
 	cmd.MarkFlagsMutuallyExclusive("csv", "json")
 
 	// An empty value is probably a shell variable that is not set. An empty key would list all customers.
 	cmd.PreRunE = func(_ *cobra.Command, args []string) error {
-		for _, name := range []string{"from", "to", "by"} {
+		for _, name := range []string{"from", "to", "period", "by"} {
 			if flag := cmd.Flags().Lookup(name); flag.Changed && flag.Value.String() == "" {
 				return usageError("--%s must not be empty", name)
 			}
@@ -59,6 +60,7 @@ like 2026-11-30. The rows are summed over what --by leaves out.`
 // listHistory prints rows of a history. args are the name of the quota and, optionally, the key.
 func (a *app) listHistory(args []string, flags historyFlags) error {
 	query := url.Values{"key": args[1:], "from": {flags.From}, "to": {flags.To}, "by": {flags.By}}
+	query.Set("period", flags.Period)
 
 	var history limits.History
 	path := "/limits/" + url.PathEscape(args[0]) + "/history?" + query.Encode()

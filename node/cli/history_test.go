@@ -46,6 +46,8 @@ key:ann +2026-11-11 +/a +shop +1
 2026-11-01 to 2026-11-11 \(provisional\): 3 rows
 counting since 2026-11-10T12:00:00Z
 $`)
+	admin.fails("limits history calls --period previous --from 2026-11-09", `period: must not be used together`)
+	admin.fails("limits history calls --period last", `period: must be `)
 	admin.succeeds("limits history calls key:ann --by day --from 2026-11-09 --to 2026-11-10",
 		`USED\nkey:ann +2026-11-10 [ -]+2\n2026-11-09 to 2026-11-10.*: 1 row\n`)
 	admin.succeeds("limits history calls bob", `: 0 rows\n`)

@@ -43,6 +43,7 @@ func (r *Reservations) splitOf(l *Limit) string {
 // HistoryQuery selects rows of a history, with the parameters as a user has written them. Empty ones have defaults.
 type HistoryQuery struct {
 	From, To string // dates, see [quota.HistoryQuery]
+	Period   string // instead of From and To
 	By       string // some of day, route and split, separated by commas; the default is all three
 }
 
@@ -73,7 +74,11 @@ func (q HistoryQuery) parse() (query quota.HistoryQuery, _ error) {
 			byErr = check.Errorf("by", "must be some of key, day, route, split, separated by commas, got %.40q", q.By)
 		}
 	}
-	return query, errors.Join(fromErr, toErr, byErr)
+
+	query.Period = q.Period
+	periodErr := check.If(q.Period != "" && q.From+q.To != "", "period",
+		"must not be used together with from or to, got %.40q", q.Period)
+	return query, errors.Join(fromErr, toErr, byErr, periodErr)
 }
 
 // History is the response of GET /limits/NAME/history: what callers have used of a quota on some days.

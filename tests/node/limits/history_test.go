@@ -387,10 +387,15 @@ func TestOwnHistoryRefusesABadQuery(t *testing.T) {
 		"by=day&to=2026-11-31",
 		"by=day&from=2026-11-11&to=2026-11-10",
 		"by=day&from=2026-11-12", // tomorrow
-		"by=day&to=2025-11-11",   // expired
 	} {
 		t.Run(query, func(t *testing.T) {
 			node.For(t).Get("/usage?"+query, acme...).CheckProblem(t, http.StatusBadRequest, "bad-usage-query")
 		})
+	}
+
+	// Days that have expired are no error, because another quota can still have them.
+	resp := node.Get("/usage?by=day&to=2025-11-11", acme...)
+	if resp.Status != http.StatusOK || strings.Contains(string(resp.Body), "history") {
+		t.Errorf("got %d and %s for expired days, want 200 without a history", resp.Status, resp.Body)
 	}
 }
