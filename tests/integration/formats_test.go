@@ -62,6 +62,9 @@ type recording struct {
 
 	// Recordings before format 5 lack it.
 	State *recordedState `json:"state"`
+
+	// Recordings before format 8 lack it.
+	Credits *recordedCredits `json:"credits"`
 }
 
 // redisData is the content of a Redis, without the times at which its keys expire.
@@ -488,6 +491,7 @@ func TestRecordFormats(t *testing.T) {
 	recorded.State = recordState(t, node)
 
 	recorded.Usage = recordUsage(t)
+	recorded.Credits = recordCredits(t)
 	recorded.Certificates = []recordedCertificate{
 		recordCertificate(t, certificateStores{HasRedis: true}),
 		recordCertificate(t, certificateStores{HasDirectory: true}),

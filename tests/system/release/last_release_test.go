@@ -20,7 +20,9 @@ const (
 // earlierReleases returns the revisions from which an upgrade must work. Main counts as released, so these are a commit
 // for each recorded format, and the last tag.
 func earlierReleases() []string {
-	formatCommits := []string{"3313535f", "aa823a7d", "675c4881", "8843fc06", "09ed4e7c", "9e117233", "966f3aa6"}
+	formatCommits := []string{
+		"3313535f", "aa823a7d", "675c4881", "8843fc06", "09ed4e7c", "9e117233", "966f3aa6", "be4fd95b",
+	}
 
 	if tag := lastRelease(harness.Path(".")); tag != "HEAD" {
 		return append(formatCommits, tag)
