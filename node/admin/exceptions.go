@@ -46,6 +46,9 @@ func (s *Server) setException(
 	old := s.opts.Exceptions.Find(e.Subject)
 	if old != nil {
 		event.Old = old.String()
+		if err := checkKeepsTopUp(*old, e.Terms); err != nil {
+			return nil, nil, withStatus(fiber.StatusConflict, err)
+		}
 	}
 
 	change, err := s.opts.Exceptions.Set(e)

@@ -328,7 +328,7 @@ paths:
           "503": {$ref: "#/components/responses/Unavailable"}
           <<: *access
         "404": {description: There is no such limit, content: *errors}
-        "409": &tooManyExceptions {description: There are too many blocks and overrides, content: *errors}
+        "409": {description: "There are too many blocks and overrides, or one with an end would replace a top-up", content: *errors}
     delete:
       operationId: deleteOverride
       tags: [Limits]
@@ -386,7 +386,7 @@ paths:
           "400": {$ref: "#/components/responses/Invalid"}
           "503": {$ref: "#/components/responses/Unavailable"}
           <<: *access
-        "409": *tooManyExceptions
+        "409": {description: There are too many blocks and overrides, content: *errors}
     delete:
       operationId: deleteBlock
       tags: [Blocks]
@@ -749,7 +749,7 @@ components:
         unlimited: {type: boolean}
         until: &overrideEnd {type: string, format: date-time, description: Omitted if the override has no end}
         by: *by
-        unused: {type: boolean, description: "The limit is gone, or has another kind, period, `key_by` or `cost_from`"}
+        unused: {type: boolean, description: "The limit is gone, or has another kind or period or, unless it is a lifetime, `key_by` or `cost_from`"}
     Allowance:
       type: object
       description: >-

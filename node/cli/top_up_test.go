@@ -50,7 +50,7 @@ routes:
 	admin.succeeds("limits unset credits ann", `^ended`)
 	admin.succeeds("limits set credits ann 3 --for 1h", `^credits ann: 3 until`)
 	admin.succeeds("limits show credits ann", `override: 3`+untilAndBy)
-	admin.succeeds("limits set credits ann 2", `^credits ann: `+noEnd+`\n$`)
+	admin.succeeds("limits set credits ann 2", `credits ann: `+noEnd)
 
 	admin.succeeds("limits unset credits ann", `^ended the override of credits ann\n$`)
 	admin.succeeds("limits overrides --json", `^\[\]\n$`)

@@ -97,7 +97,8 @@ func unitOf(l *Limit) uint32 {
 type Override struct {
 	exceptions.Exception
 
-	// IsUnused means that a reload has removed the limit, or changed its kind, period, key_by or cost_from.
+	// IsUnused means that a reload has removed the limit, or changed its kind, period, key_by or cost_from. The
+	// last two do not matter for a lifetime.
 	IsUnused bool `json:"unused,omitempty"`
 }
 
