@@ -39,11 +39,14 @@ func expiryOfMonth(period *Period, month string, historyDays int) time.Time {
 // readDay adds the rows in a record of the state file to rows.
 func readDay(file *ledger.Ledger, record ledger.Count, rows history.Rows) error {
 	value, err := file.Get(record.Table, record.Key)
-	if err == nil && value != "" {
-		err = json.Unmarshal([]byte(value), &rows)
-	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", errUnreadableHistory, err)
+	}
+
+	// A day that is missing or damaged has no rows, so its usage has no day. An error would stop every later save.
+	var stored history.Rows
+	if value != "" && json.Unmarshal([]byte(value), &stored) == nil {
+		maps.Copy(rows, stored)
 	}
 	return nil
 }

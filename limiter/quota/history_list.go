@@ -244,6 +244,9 @@ func newHistoryListing(query HistoryQuery, now time.Time) (*historyListing, erro
 		return nil, check.Errorf("from", "must not be after to, which is %s, got %s", query.To, query.From)
 	case from > today:
 		return nil, check.Errorf("from", "must be at most %s, which is today in %s, got %s", today, location(l), from)
+	case to < oldest && query.Period != "":
+		return nil, check.Errorf("period", "must end on %s or later, because earlier days have expired, got %.40q",
+			oldest, query.Period)
 	case to < oldest:
 		return nil, expiredError{check.Errorf("to",
 			"must be at least %s, because earlier days have expired, got %s", oldest, to)}

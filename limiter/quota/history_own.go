@@ -68,7 +68,8 @@ func (s *Set) ReadOwnHistory(ctx context.Context, query HistoryQuery) ([]Row, er
 	if err != nil {
 		return nil, err
 	}
-	defer func() { time.AfterFunc(time.Duration(listing.storedRows)*pausePerRow, endTurn) }()
+	var pause time.Duration
+	defer func() { time.AfterFunc(pause, endTurn) }()
 
 	select {
 	case s.ownReads.permits <- struct{}{}:
@@ -87,8 +88,15 @@ func (s *Set) ReadOwnHistory(ctx context.Context, query HistoryQuery) ([]Row, er
 	case s.redis == nil:
 		err = errNotStored
 	}
-	if err == nil {
-		err = s.readHistories(ctx, listing)
+	if err != nil {
+		return nil, err
+	}
+
+	start := time.Now()
+	err = s.readHistories(ctx, listing)
+	pause = time.Duration(listing.storedRows) * pausePerRow
+	if err != nil {
+		pause = max(pause, time.Since(start)) // not all the rows that were read are counted
 	}
 	return listing.rows, err
 }

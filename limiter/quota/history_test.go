@@ -513,6 +513,22 @@ func TestUnreadableHistoryDoesNotStopTheSaveOfItsCount(t *testing.T) {
 	})
 }
 
+func TestDamagedDayBecomesUsageWithoutADay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ann := annOn(withHistory(limiter.Month), "chat", "")
+		disk := diskWith(t, 5, ann)
+		for name, table := range disk.tables {
+			if strings.HasSuffix(name, "/2000-01") {
+				table["{q:ann:2000-01}:count 10957"] = []byte("{")
+			}
+		}
+
+		node := startOnDisk(t, disk, ann.Limit).Set
+		sendRequest(t, node, ann)
+		expectHistory(t, node, ann.Limit, "ann 5", "ann 2000-01-01 chat 1")
+	})
+}
+
 func TestHistoryMovesFromTheDiskToRedisOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		quota := withHistory(limiter.Week)
