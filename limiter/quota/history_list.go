@@ -45,21 +45,9 @@ type HistoryQuery struct {
 type History struct {
 	// From and To are the days of the query, without those that have expired or lie in the future.
 	From, To history.Day
-	Rows     []Row // in the order of their fields; without those that are 0
+	Rows     *Rows // without those that are 0
 
 	Accuracy
-}
-
-// Row is what a caller has used on a day, on a route, and with a split.
-//
-// The usage that a period has beyond its rows is a row without any of these. It belongs to the first day of the period.
-// An operator's refund has a day but no route, and is negative.
-type Row struct {
-	Key   string // see [CallerUsage]
-	Day   history.Day
-	Route string
-	Split string
-	Used  int // in tokens
 }
 
 // storedHistory is what Redis or the state file has for one count.
@@ -115,12 +103,14 @@ func (s *Set) readHistories(ctx context.Context, listing *historyListing) error 
 		count := counts[next]
 		next++
 		listing.add(count.period, stored)
+		listing.rows.pace(len(stored.rows))
 
 		isLastOfCaller := next == len(counts) || counts[next].caller != count.caller
 		if isLastOfCaller {
-			listing.finishCaller(count.caller)
+			listing.rows.addCaller(count.caller, listing.sums)
+			clear(listing.sums)
 		}
-		if len(listing.rows) > listing.MaxRows {
+		if listing.rows.Len() > listing.MaxRows {
 			return ErrTooManyRows
 		}
 	}
@@ -211,7 +201,7 @@ type historyListing struct {
 	storedRows int         // how many were read so far
 	largest    int         // of the counts so far
 	sums       map[Row]int // of the current caller; the keys have only a day, a route and a split
-	rows       []Row       // of the earlier callers
+	rows       *Rows       // of the earlier callers
 }
 
 // newHistoryListing finds the days and the periods of a query.
@@ -260,6 +250,7 @@ func newHistoryListing(query HistoryQuery, now time.Time) (*historyListing, erro
 		periods:      slices.DeleteFunc(kept, isOutside),
 		oldest:       oldest,
 		sums:         map[Row]int{},
+		rows:         &Rows{isExport: query.Key == ""},
 	}, nil
 }
 
@@ -298,24 +289,4 @@ func (l *historyListing) group(day history.Day, route, split string) (row Row) {
 		row.Split = split
 	}
 	return row
-}
-
-// finishCaller moves the sums to the rows.
-func (l *historyListing) finishCaller(key string) {
-	first := len(l.rows)
-	for row, used := range l.sums {
-		if used == 0 {
-			continue
-		}
-
-		// Millions of rows have the same few routes and splits, so share these.
-		route := unique.Make(row.Route).Value()
-		split := unique.Make(row.Split).Value()
-		l.rows = append(l.rows, Row{Key: key, Day: row.Day, Route: route, Split: split, Used: used})
-	}
-	clear(l.sums)
-
-	slices.SortFunc(l.rows[first:], func(a, b Row) int {
-		return cmp.Or(cmp.Compare(a.Day, b.Day), cmp.Compare(a.Route, b.Route), cmp.Compare(a.Split, b.Split))
-	})
 }

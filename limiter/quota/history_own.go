@@ -49,7 +49,7 @@ func (o *ownReads) awaitTurn(ctx context.Context, c caller) (end func(), _ error
 
 // ReadOwnHistory is like [Set.ListHistory] for one caller. It is safe to call for clients, and does not look for
 // faults. Call [Set.Read] first, which reports this node's usage.
-func (s *Set) ReadOwnHistory(ctx context.Context, query HistoryQuery) ([]Row, error) {
+func (s *Set) ReadOwnHistory(ctx context.Context, query HistoryQuery) (*Rows, error) {
 	if query.Key == "" {
 		return nil, errors.New("the caller has no key") // the query would list all callers
 	}

@@ -40,7 +40,7 @@ func listRows(t *testing.T, node *Set, query HistoryQuery) (rows []string) {
 		t.Fatal(err)
 	}
 
-	for _, row := range listed.Rows {
+	for row := range listed.Rows.All() {
 		fields := strings.Fields(fmt.Sprintln(row.Key, row.Day, row.Route, row.Split, row.Used))
 		rows = append(rows, strings.Join(fields, " "))
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"strconv"
 
 	"github.com/gofiber/fiber/v3"
@@ -54,7 +55,7 @@ func (s *Server) listHistory(c fiber.Ctx) error {
 		Key:     c.Query("key"),
 		MaxRows: rowsPerCaller * s.opts.MaxListedCallers,
 	}
-	history, err := s.opts.Limits.ListHistory(ctx, s.opts.Snapshot().Limits, listing)
+	history, rows, err := s.opts.Limits.ListHistory(ctx, s.opts.Snapshot().Limits, listing)
 	if errors.Is(err, quota.ErrTooManyRows) {
 		err = fmt.Errorf("the history has more than %d rows, which is the most that this node can list; "+
 			"ask for fewer days, for one key, or with less in by", listing.MaxRows)
@@ -66,7 +67,7 @@ func (s *Server) listHistory(c fiber.Ctx) error {
 	if format == "csv" {
 		setCSVHeaders(c, history.Provisional, history.CountingSince, history.Warning)
 		return c.SendStreamWriter(func(w *bufio.Writer) {
-			_ = WriteHistoryCSV(w, history.Rows) // fails only if the client has left
+			_ = WriteHistoryCSV(w, rows) // fails only if the client has left
 		})
 	}
 
@@ -74,17 +75,20 @@ func (s *Server) listHistory(c fiber.Ctx) error {
 		limits.History
 		Rows *struct{} `json:"rows,omitempty"` // hides the field of History
 	}{History: history}
-	return sendListJSON(c, otherFields, "rows", history.Rows)
+	return sendListJSON(c, otherFields, "rows", rows)
 }
 
 // WriteHistoryCSV is like [WriteUsageCSV] for the rows of a history.
-func WriteHistoryCSV(w io.Writer, rows []limits.HistoryRow) error {
+func WriteHistoryCSV(w io.Writer, rows iter.Seq[limits.HistoryRow]) error {
 	table := csv.NewWriter(w)
 
 	_ = table.Write([]string{"key", "day", "route", "split", "used"})
-	for _, row := range rows {
+	for row := range rows {
 		used := strconv.Itoa(row.Used)
-		_ = table.Write([]string{asText(row.Key), row.Day, asText(row.Route), asText(row.Split), used})
+		cells := []string{asText(row.Key), row.Day, asText(row.Route), asText(row.Split), used}
+		if err := table.Write(cells); err != nil {
+			return err
+		}
 	}
 
 	table.Flush()

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -93,7 +94,7 @@ func (a *app) printHistory(history *limits.History, response json.RawMessage, is
 	fmt.Fprintln(a.stderr, days+": "+pluralize(len(history.Rows), "row"))
 	fmt.Fprintln(a.stderr, "counting since", history.CountingSince.Format(time.RFC3339))
 	if isCSV {
-		return admin.WriteHistoryCSV(a.stdout, history.Rows)
+		return admin.WriteHistoryCSV(a.stdout, slices.Values(history.Rows))
 	}
 
 	lines := []string{"KEY\tDAY\tROUTE\tSPLIT\tUSED"}

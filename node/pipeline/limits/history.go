@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"iter"
 	"strconv"
 	"strings"
 	"time"
@@ -110,21 +111,23 @@ type HistoryListing struct {
 	MaxRows int
 }
 
-// ListHistory lists rows of the history of a quota in s. Its errors are those of [Enforcer.ListUsage], or wrap
-// [quota.ErrTooManyRows].
-func (e *Enforcer) ListHistory(ctx context.Context, s *Set, listing HistoryListing) (History, error) {
+// ListHistory lists rows of the history of a quota in s. It returns them apart, because there can be too many for
+// [History.Rows]. Its errors are those of [Enforcer.ListUsage], or wrap [quota.ErrTooManyRows].
+func (e *Enforcer) ListHistory(
+	ctx context.Context, s *Set, listing HistoryListing,
+) (_ History, rows iter.Seq[HistoryRow], _ error) {
 	l, err := s.findQuota(listing.Limit)
 	if err != nil {
-		return History{}, err
+		return History{}, nil, err
 	}
 	if l.HistoryDays == 0 {
-		return History{}, check.Errorf("name",
+		return History{}, nil, check.Errorf("name",
 			"must be a quota with history_days, got %q, which has none", listing.Limit)
 	}
 
 	query, err := listing.parse()
 	if err != nil {
-		return History{}, err
+		return History{}, nil, err
 	}
 	query.Quota = &l.Limit
 	query.MaxRows = listing.MaxRows
@@ -133,22 +136,22 @@ func (e *Enforcer) ListHistory(ctx context.Context, s *Set, listing HistoryListi
 	if listing.Key != "" {
 		found, err := s.LookUp(listing.Limit, listing.Key)
 		if err != nil {
-			return History{}, err
+			return History{}, nil, err
 		}
 		query.Key = found.Bucket.Key
 		mayBeStandIn = found.MayBeStandIn
 	}
 
 	if e.countsAlone() {
-		return History{}, errNotShared
+		return History{}, nil, errNotShared
 	}
 	listed, err := e.quotas.ListHistory(ctx, query)
 	if err != nil {
-		return History{}, err
+		return History{}, nil, err
 	}
 
 	// Without a warning, a key that was copied from a list would look like a caller who has used nothing.
-	if mayBeStandIn && len(listed.Rows) == 0 {
+	if mayBeStandIn && listed.Rows.Len() == 0 {
 		listed.Warnings = append(listed.Warnings,
 			"if a list or the log has hashed or quoted this key, use the value that the caller has sent")
 	}
@@ -160,21 +163,17 @@ func (e *Enforcer) ListHistory(ctx context.Context, s *Set, listing HistoryListi
 		CountingSince: listed.CountingSince,
 		Provisional:   listed.IsProvisional,
 		Warning:       strings.Join(listed.Warnings, "; "),
-		Rows:          showRows(listed.Rows),
-	}, nil
+	}, showRows(listed.Rows), nil
 }
 
 // showRows converts rows. Their keys are users and claims, so they need no masking.
-func showRows(rows []quota.Row) []HistoryRow {
-	days := map[history.Day]string{} // so that the rows share their texts
-
-	shown := make([]HistoryRow, len(rows))
-	for i, row := range rows {
-		if days[row.Day] == "" {
-			days[row.Day] = row.Day.String()
+func showRows(rows *quota.Rows) iter.Seq[HistoryRow] {
+	return func(yield func(HistoryRow) bool) {
+		for row := range rows.All() {
+			key := quoteIfUnprintable(row.Key)
+			if !yield(HistoryRow{Key: key, Day: row.Day.String(), Route: row.Route, Split: row.Split, Used: row.Used}) {
+				return
+			}
 		}
-		key := quoteIfUnprintable(row.Key)
-		shown[i] = HistoryRow{Key: key, Day: days[row.Day], Route: row.Route, Split: row.Split, Used: row.Used}
 	}
-	return shown
 }

@@ -67,7 +67,12 @@ func (g *gateway) expectSold(want map[soldRow]int) {
 
 	listing := limits.HistoryListing{Limit: "calls", From: "2027-01-01", MaxRows: 1000}
 	got := map[soldRow]int{}
-	for _, row := range testutil.Must(g.limits.ListHistory(g.Context(), set, listing)).Rows {
+	_, listed, err := g.limits.ListHistory(g.Context(), set, listing)
+	if err != nil {
+		g.Fatal(err)
+	}
+
+	for row := range listed {
 		got[soldRow{user: row.Key, day: row.Day, route: row.Route, model: row.Split}] += row.Used
 	}
 	if !maps.Equal(got, want) {

@@ -48,7 +48,7 @@ func (e *experiment) measureRequests() {
 	for _, s := range []scenario{
 		{name: "strict, 2,000/s", isStrict: true, rate: 2000, rounds: 16, turn: 250 * time.Millisecond},
 		{name: "strict, saturated", isStrict: true, rounds: 24, turn: 200 * time.Millisecond},
-		{name: "`strict: false`, saturated", rounds: 4, turn: time.Second},
+		{name: "`strict: false`, saturated", rounds: 8, turn: time.Second},
 	} {
 		variants := e.startVariants(s)
 		for round := range e.scaled(s.rounds) {
