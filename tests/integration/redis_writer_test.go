@@ -144,8 +144,11 @@ func TestHugeForeignValueIsDeleted(t *testing.T) {
 			config.RedisTimeout = 50
 			node := startNode(t, config)
 
+			// A revocation applies as soon as it is read, but valid JWTs also wait for the rest, and for the blocks.
 			waitForStolenTokenStatus(t, 401, node)
-			node.Get("/private", "Authorization", "Bearer "+harness.Token(t, "ann")).CheckStatus(t, "a valid JWT", 200)
+			testutil.Eventually(t, "a valid JWT is accepted", func() bool {
+				return node.Get("/private", "Authorization", "Bearer "+harness.Token(t, "ann")).Status == 200
+			})
 		})
 	}
 }
