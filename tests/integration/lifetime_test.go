@@ -176,6 +176,9 @@ func TestLifetimeCountSurvivesTheSameEditsAsAMonthlyOne(t *testing.T) {
 	for _, edit := range quotaEdits() {
 		edit.before = toLifetime.Replace(edit.before)
 		edit.after = toLifetime.Replace(edit.after)
+		if strings.HasPrefix(edit.wantWarning, "overrides must") {
+			edit.wantWarning = "" // those of a lifetime stay
+		}
 		edits = append(edits, edit)
 	}
 

@@ -18,14 +18,14 @@ func TestQuotaScriptAgreesWithAModel(t *testing.T) {
 	t.Parallel()
 	t.Run("Redis", func(t *testing.T) {
 		t.Parallel()
-		compareQuotaScript(t, runInRedis(t, harness.StartRedis(t), "quota/receipts.lua", "quota/quota.lua"))
+		compareQuotaScript(t, runInRedis(t, harness.StartRedis(t), quotaScriptFiles()...))
 	})
 
 	// Some Redis-compatible servers have a newer Lua.
 	t.Run("Lua 5.4", func(t *testing.T) {
 		t.Parallel()
 		harness.Require(t, "quota script in Lua 5.4", "lua5.4")
-		compareQuotaScript(t, runInLua(t, "quota/receipts.lua", "quota/quota.lua"))
+		compareQuotaScript(t, runInLua(t, quotaScriptFiles()...))
 	})
 }
 
@@ -107,7 +107,7 @@ func TestQuotaScriptRollsBackCalls(t *testing.T) {
 	t.Parallel()
 
 	server := harness.StartRedis(t)
-	run := runInRedis(t, server, "quota/receipts.lua", "quota/quota.lua")
+	run := runInRedis(t, server, quotaScriptFiles()...)
 	keys := []string{"quota", "quota:receipts"}
 	server.Client.Set(t.Context(), keys[1], "written by somebody else", 0) // the script must replace it
 
@@ -194,7 +194,7 @@ func TestQuotaScriptIsAllOrNothing(t *testing.T) {
 	t.Parallel()
 	harness.RequireRealRedis(t, "rights in Redis")
 	server := harness.StartRedis(t)
-	script := readScript(t, "quota/receipts.lua", "quota/quota.lua")
+	script := readScript(t, quotaScriptFiles()...)
 
 	f := func(command, lastRollBack string) {
 		t.Run(testutil.CaseName(command, lastRollBack), func(t *testing.T) {
@@ -244,7 +244,7 @@ func TestFullRedisRefusesTheQuotaScript(t *testing.T) {
 	server := harness.StartRedis(t)
 	server.Configure("maxmemory-policy", "noeviction", "maxmemory", "1") // one byte, so Redis is full
 
-	script := readScript(t, "quota/receipts.lua", "quota/quota.lua")
+	script := readScript(t, quotaScriptFiles()...)
 	arg := `{"Quota": 1000, "TTL": 3600, "Need": 1, "Receipt": {"ID": 1, "KeepFrom": 1}}`
 	err := server.Client.Eval(t.Context(), script, []string{"quota", "receipts"}, arg).Err()
 
@@ -259,7 +259,7 @@ func TestAbortedQuotaScriptRollsNothingBack(t *testing.T) {
 	t.Parallel()
 	harness.RequireRealRedis(t, "rights in Redis")
 	server := harness.StartRedis(t)
-	script := readScript(t, "quota/receipts.lua", "quota/quota.lua")
+	script := readScript(t, quotaScriptFiles()...)
 	send := func(forA, forB quotaReport) error {
 		keys := []string{"a", "a:receipts", "b", "b:receipts"}
 		return server.Client.Eval(t.Context(), script, keys, forA.arg(), forB.arg()).Err()
@@ -284,4 +284,9 @@ func TestAbortedQuotaScriptRollsNothingBack(t *testing.T) {
 	if count := server.Client.Get(t.Context(), "a").Val(); count != "4 0" {
 		t.Errorf("quota a has the count %q, want 4 tokens taken and 0 refunded", count)
 	}
+}
+
+// quotaScriptFiles returns the parts of the script of quotas, in their order.
+func quotaScriptFiles() []string {
+	return []string{"quota/history.lua", "quota/receipts.lua", "quota/quota.lua"}
 }
