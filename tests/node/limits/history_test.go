@@ -395,7 +395,7 @@ func TestOwnHistoryRefusesABadQuery(t *testing.T) {
 
 	// Days that have expired are no error, because another quota can still have them.
 	resp := node.Get("/usage?by=day&to=2025-11-11", acme...)
-	if resp.Status != http.StatusOK || strings.Contains(string(resp.Body), "history") {
+	if resp.Status != http.StatusOK || strings.Contains(resp.Body, "history") {
 		t.Errorf("got %d and %s for expired days, want 200 without a history", resp.Status, resp.Body)
 	}
 }
