@@ -259,8 +259,11 @@ func expectChanges(t *testing.T, node *harness.Node, secrets map[string]string) 
 	if got := node.Cluster().Breaker(stoppedBackend); got.Override == nil || got.State != "open" {
 		t.Errorf("the stopped backend: got %+v, want an override", got)
 	}
-	if got := node.Metrics().Sum("gateway_cluster_rejected_total"); got != 0 {
-		t.Errorf("the node has rejected %v messages", got)
+
+	// The node of another test can still call a former peer whose port this node has now. It has another key or label.
+	rejected := node.Metrics().SumBy("gateway_cluster_rejected_total", "reason")
+	if rejected["state"]+rejected["size"] != 0 {
+		t.Errorf("the node has rejected messages of the recording: %v", rejected)
 	}
 }
 
