@@ -53,7 +53,7 @@ local function add_to_row(history, row, tokens)
   return row
 end
 
--- Looks at some fields, and deletes those of the days before keep_from. It runs for each new row, so old rows are
+-- Looks at some fields, and deletes them if their day is before keep_from. It runs for each new row, so old rows are
 -- deleted much faster than new ones are added.
 local function delete_old_rows(history, keep_from)
   local cursor = integer(read_field(history, "cursor") or 0)

@@ -24,17 +24,17 @@ var ErrExpired = errors.New("these days have expired")
 // ownReads are the reads of histories that clients have asked for.
 type ownReads struct {
 	permits chan struct{} // has a value for each running read
-	turns   sync.Map      // by caller, a chan struct{} that is closed after its read and the pause
+	locks   sync.Map      // by caller, a chan struct{} that is closed after its read and the pause
 }
 
-// awaitTurn waits until the caller has no other read, and returns the function that ends its turn.
-func (o *ownReads) awaitTurn(ctx context.Context, c caller) (end func(), _ error) {
+// lock waits until the caller has no other read, and returns the function that unlocks it.
+func (o *ownReads) lock(ctx context.Context, c caller) (unlock func(), _ error) {
 	own := make(chan struct{})
 	for {
-		other, isTaken := o.turns.LoadOrStore(c, own)
+		other, isTaken := o.locks.LoadOrStore(c, own)
 		if !isTaken {
 			return func() {
-				o.turns.Delete(c)
+				o.locks.Delete(c)
 				close(own)
 			}, nil
 		}
@@ -64,12 +64,12 @@ func (s *Set) ReadOwnHistory(ctx context.Context, query HistoryQuery) (*Rows, er
 	ctx, cancel := context.WithTimeout(ctx, ownReadTimeout)
 	defer cancel()
 
-	endTurn, err := s.ownReads.awaitTurn(ctx, caller{limitID: query.Quota.ID, key: strings.Clone(query.Key)})
+	unlock, err := s.ownReads.lock(ctx, caller{limitID: query.Quota.ID, key: strings.Clone(query.Key)})
 	if err != nil {
 		return nil, err
 	}
 	var pause time.Duration
-	defer func() { time.AfterFunc(pause, endTurn) }()
+	defer func() { time.AfterFunc(pause, unlock) }()
 
 	select {
 	case s.ownReads.permits <- struct{}{}:

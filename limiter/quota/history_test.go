@@ -620,7 +620,7 @@ func TestQuerySelectsAndSumsRows(t *testing.T) {
 
 		all := listRows(t, node, query("", "", ""))
 		if len(all) != 2 || !strings.HasPrefix(all[1], limiter.HashPrefix) {
-			t.Fatalf("got the rows %q, want ann's and those of a hashed key", all)
+			t.Fatalf("got the rows %q, want one for ann and one for a hashed key", all)
 		}
 		expectRows(t, node, query(longKey, "", ""), all[1])
 

@@ -177,7 +177,7 @@ func TestLifetimeCountSurvivesTheSameEditsAsAMonthlyOne(t *testing.T) {
 		edit.before = toLifetime.Replace(edit.before)
 		edit.after = toLifetime.Replace(edit.after)
 		if strings.HasPrefix(edit.wantWarning, "overrides must") {
-			edit.wantWarning = "" // those of a lifetime stay
+			edit.wantWarning = "" // a lifetime keeps its overrides
 		}
 		edits = append(edits, edit)
 	}

@@ -37,7 +37,7 @@ func startRedisCluster(t *testing.T) *redisCluster {
 }
 
 // startRedisClusterBehind is like [startRedisCluster], but each server sends its clients to the address that announced
-// returns for it, such as that of a relay.
+// returns for it, such as a relay's.
 func startRedisClusterBehind(t *testing.T, announced func(addr string) string) *redisCluster {
 	t.Helper()
 	requireRedisSetting(t, "Redis Cluster", "cluster-port")

@@ -112,7 +112,7 @@ type HistoryListing struct {
 }
 
 // ListHistory lists rows of the history of a quota in s. It returns them apart, because there can be too many for
-// [History.Rows]. Its errors are those of [Enforcer.ListUsage], or wrap [quota.ErrTooManyRows].
+// [History.Rows]. It fails like [Enforcer.ListUsage], or with [quota.ErrTooManyRows].
 func (e *Enforcer) ListHistory(
 	ctx context.Context, s *Set, listing HistoryListing,
 ) (_ History, rows iter.Seq[HistoryRow], _ error) {
