@@ -2,7 +2,6 @@ package meter
 
 import (
 	"encoding/json"
-	"fmt"
 	"math"
 	"math/rand/v2"
 	"strings"
@@ -197,15 +196,5 @@ func TestMeterMatchesEncodingJSON(t *testing.T) {
 	// The comparison would prove little if the path hardly ever led to a number. 500 is an arbitrary 1 %.
 	if found < 500 {
 		t.Errorf("only %d documents have a number", found)
-	}
-}
-
-func BenchmarkMeter(b *testing.B) {
-	chunk := fmt.Sprintf(`{"id":"chatcmpl-1","choices":[{"delta":{"content":%q}}]}`, strings.Repeat("word ", 10))
-	event := []byte("data: " + chunk + "\n\n")
-	m := New("usage.total_tokens", ServerSentEvents)
-	b.SetBytes(int64(len(event)))
-	for b.Loop() {
-		_, _ = m.Write(event)
 	}
 }
