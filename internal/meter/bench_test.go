@@ -157,7 +157,7 @@ func benchmarkSamples(b *testing.B, newMeter func(Format) *Meter) {
 }
 
 func BenchmarkLLMTokens(b *testing.B) {
-	benchmarkSamples(b, func(format Format) *Meter { return New(LLMTokens, format) })
+	benchmarkSamples(b, NewLLM)
 }
 
 func BenchmarkPath(b *testing.B) {

@@ -55,7 +55,7 @@ type eventStream struct {
 
 func newEventStream(meter *Meter) *eventStream {
 	chunk := New("bytes", JSON)
-	return &eventStream{meter: meter, chunk: chunk, chunkBytes: chunk.field("bytes")}
+	return &eventStream{meter: meter, chunk: chunk, chunkBytes: chunk.expression.addPath("bytes")}
 }
 
 // read reads the next byte of the stream.

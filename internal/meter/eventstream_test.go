@@ -61,7 +61,7 @@ func FuzzMeter(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, response string) {
 		for _, format := range []Format{JSON, ServerSentEvents, AmazonEventStream} {
-			meter := New(LLMTokens, format)
+			meter := NewLLM(format)
 
 			_, _ = meter.Write([]byte(response))
 

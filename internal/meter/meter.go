@@ -12,7 +12,6 @@
 package meter
 
 import (
-	"cmp"
 	"encoding/json"
 	"math"
 	"slices"
@@ -40,18 +39,14 @@ const (
 	AmazonEventStream
 )
 
-// field is a node in the tree of all paths of an expression.
-type field struct {
-	children map[string]*field
-	element  *field  // for the elements of an array; nil if no path leads through them
-	value    float64 // the largest number so far
-	found    bool    // a number was found
-	isTrue   bool    // the value true was found
-	text     string  // the latest string, cut off after maxKeyLen bytes
+// value is what a meter has found at a field.
+type value struct {
+	number float64 // the largest so far
+	found  bool    // a number was found
+	isTrue bool    // the value true was found
 
-	isInArray bool    // the numbers of one document are added up
-	sum       float64 // of the numbers in one document, if isInArray
-	document  int     // the number of the document that sum belongs to
+	sum      float64 // of the numbers in one document, if the field is in an array
+	document int     // the number of the document that sum belongs to
 }
 
 // container is an open object or array.
@@ -63,12 +58,11 @@ type container struct {
 
 // Meter evaluates an expression for one response.
 type Meter struct {
-	root    field
-	sums    [][]*field // the alternatives
-	markers markers
-	split   *split // is nil until [Meter.EnableSplit]
-	format  Format
-	markLen int // how much of a byte order mark was skipped; all of it, once there can be none
+	expression *expression
+	values     []value            // by [field.index]
+	labels     [labelCount][]byte // the latest string of each, cut off after maxKeyLen bytes
+	format     Format
+	markLen    int // how much of a byte order mark was skipped; all of it, once there can be none
 
 	nesting  []container
 	next     *field // field for the value after the last key; nil if no path leads there
@@ -104,71 +98,30 @@ const (
 	afterValue
 )
 
-// IsValid reports whether text is a valid expression: no key is empty, or has spaces around it.
-func IsValid(text string) bool {
-	keys := strings.Split(strings.NewReplacer("|", ".", "+", ".").Replace(text), ".")
-	return !slices.ContainsFunc(keys, func(key string) bool { return key == "" || key != strings.TrimSpace(key) })
-}
+// New returns a meter for an expression. It only finds the [Meter.Value].
+func New(expression string, format Format) *Meter { return newMeter(compile(expression), format) }
 
-// New returns a meter for an expression.
-func New(expression string, format Format) *Meter {
-	m := &Meter{format: format}
-	m.sums = m.parse(expression)
-	m.markers = newMarkers(m)
+func newMeter(e *expression, format Format) *Meter {
+	m := &Meter{expression: e, values: make([]value, e.fieldCount), format: format}
 	if format == AmazonEventStream {
 		m.binary = newEventStream(m)
 	}
 	return m
 }
 
-// parse returns the alternatives of an expression, each with the fields that it adds up.
-func (m *Meter) parse(expression string) (sums [][]*field) {
-	for alternative := range strings.SplitSeq(expression, "|") {
-		var sum []*field
-		for path := range strings.SplitSeq(alternative, "+") {
-			sum = append(sum, m.field(path))
-		}
-		sums = append(sums, sum)
-	}
-	return sums
-}
-
-// field returns the field at a path such as usage.total_tokens, and adds it if it is new.
-func (m *Meter) field(path string) *field {
-	f := &m.root
-	isInArray := false
-	for segment := range strings.SplitSeq(path, ".") {
-		key, isArray := strings.CutSuffix(segment, "[]")
-		if f.children == nil {
-			f.children = map[string]*field{}
-		}
-		f.children[key] = cmp.Or(f.children[key], &field{})
-		f = f.children[key]
-
-		if isArray {
-			f.element = cmp.Or(f.element, &field{})
-			f = f.element
-			isInArray = true
-		}
-	}
-
-	f.isInArray = isInArray
-	return f
-}
-
 // Value returns the result, rounded up. In a sum, a missing number is 0. ok is false if all numbers are missing.
 // Numbers below zero count as missing.
-func (m *Meter) Value() (n int, ok bool) { return m.evaluate(m.sums) }
+func (m *Meter) Value() (n int, ok bool) { return m.evaluate(m.expression.sums) }
 
-func (m *Meter) evaluate(sums [][]*field) (n int, ok bool) {
+func (m *Meter) evaluate(alternatives sums) (n int, ok bool) {
 	m.endNumber()
 
 	largest := 0.0
-	for _, sum := range sums {
+	for _, sum := range alternatives {
 		total := 0.0
 		for _, f := range sum {
-			total += f.value
-			ok = ok || f.found
+			total += m.values[f.index].number
+			ok = ok || m.values[f.index].found
 		}
 		largest = max(largest, total)
 	}
@@ -296,7 +249,7 @@ func (m *Meter) readToken(c byte) {
 	case m.state == beforeValue && (c == 't' || c == 'f' || c == 'n'):
 		m.state = inLiteral
 		if c == 't' && m.next != nil {
-			m.next.isTrue = true
+			m.values[m.next.index].isTrue = true
 		}
 	default:
 		m.broken = true
@@ -314,8 +267,8 @@ func (m *Meter) readString(c byte) {
 	case c == '"' && m.state == inString:
 		m.state = afterValue
 		m.endBase64()
-		if m.next != nil {
-			m.next.text = string(m.text)
+		if m.next != nil && m.next.label != noLabel {
+			m.labels[m.next.label] = append(m.labels[m.next.label][:0], m.text...)
 		}
 		return
 	case c == '"':
@@ -352,7 +305,7 @@ func (m *Meter) open(c byte) {
 
 	isDocument := len(m.nesting) == 0 || (len(m.nesting) == 1 && m.top() == '[')
 	if isDocument {
-		m.next = &m.root
+		m.next = &m.expression.root
 		m.document++
 	}
 
@@ -408,13 +361,13 @@ func (m *Meter) findKey() *field {
 	}
 
 	if !slices.Contains(m.text, '\\') {
-		return object.children[string(m.text)]
+		return object.child(m.text)
 	}
 
 	// The key has escapes. If they are invalid, key stays empty, and no path has an empty key.
 	var key string
 	_ = json.Unmarshal([]byte(`"`+string(m.text)+`"`), &key)
-	return object.children[key]
+	return object.child([]byte(key))
 }
 
 // endNumber completes the current number, if there is one. If a path leads to it and it is the largest so far, it
@@ -435,14 +388,15 @@ func (m *Meter) endNumber() {
 		return
 	}
 
+	v := &m.values[f.index]
 	if f.isInArray {
-		if f.document != m.document {
-			f.document = m.document
-			f.sum = 0
+		if v.document != m.document {
+			v.document = m.document
+			v.sum = 0
 		}
-		f.sum += n
-		n = f.sum
+		v.sum += n
+		n = v.sum
 	}
-	f.value = max(f.value, n)
-	f.found = true
+	v.number = max(v.number, n)
+	v.found = true
 }

@@ -1,15 +1,14 @@
 package meter
 
 import (
-	"cmp"
 	"regexp"
 	"slices"
 	"strings"
 )
 
-// LLMTokens is the expression for all input and output tokens in the responses of language models. A path
+// llmTokens is the expression for all input and output tokens in the responses of language models. A path
 // that is added here also belongs in splitInput or splitOutput, unless it is a total.
-const LLMTokens = openAITokens + "|" + geminiTokens + "|" + anthropicTokens + "|" + bedrockTokens + "|" + cohereTokens
+const llmTokens = openAITokens + "|" + geminiTokens + "|" + anthropicTokens + "|" + bedrockTokens + "|" + cohereTokens
 
 const (
 	// The total of a response excludes its image tool. A stream of Responses has both under response. Some compatible
@@ -46,7 +45,7 @@ const (
 		"|response.meta.billed_units.input_tokens+response.meta.billed_units.output_tokens"
 )
 
-// inputTokens is the expression for the part of [LLMTokens] that a provider knows before it generates anything.
+// inputTokens is the expression for the part of [llmTokens] that a provider knows before it generates anything.
 const inputTokens = "usage.prompt_tokens|usageMetadata.promptTokenCount" +
 	"|usage.input_tokens+usage.cache_creation_input_tokens+usage.cache_read_input_tokens" +
 	"|message.usage.input_tokens+message.usage.cache_creation_input_tokens+message.usage.cache_read_input_tokens"
@@ -103,62 +102,91 @@ func classifyKey(key []byte) keyKind {
 	return otherKey
 }
 
+// label names a string that says what kind of response or event a provider has sent.
+type label uint8
+
+const (
+	noLabel label = iota
+	objectLabel
+	statusLabel
+	typeLabel      // of the current event
+	eventTypeLabel // of the current event, as in Gemini's Interactions
+	labelCount
+)
+
 // markers are the fields that say what kind of response a provider has sent.
 type markers struct {
-	background []*field   // true in OpenAI's background mode
-	otherUnits []*field   // what Cohere bills instead of tokens
-	input      [][]*field // the alternatives of inputTokens
+	background []*field // true in OpenAI's background mode
+	otherUnits []*field // what Cohere bills instead of tokens
 
 	total            *field
-	object           *field
-	status           *field
-	eventType        *field // of the current event, under the key type
-	altEventType     *field // of the current event, under the key event_type, as in Gemini's Interactions
 	interactionInput *field // a count that only Gemini's Interactions have
+
+	input       sums // of inputTokens
+	splitInput  sums
+	splitOutput sums
 }
 
-func newMarkers(m *Meter) markers {
-	return markers{
-		background: []*field{m.field("background"), m.field("response.background")},
+//nolint:gochecknoglobals // a constant table
+var llmExpression = compileLLMTokens()
+
+func compileLLMTokens() *expression {
+	e := compile(llmTokens)
+
+	e.addPath("object").label = objectLabel
+	e.addPath("status").label = statusLabel
+	e.addPath("type").label = typeLabel
+	e.addPath("event_type").label = eventTypeLabel
+
+	e.markers = &markers{
+		background: []*field{e.addPath("background"), e.addPath("response.background")},
 		otherUnits: []*field{
-			m.field("meta.billed_units.search_units"),
-			m.field("meta.billed_units.classifications"),
-			m.field("meta.billed_units.images"),
+			e.addPath("meta.billed_units.search_units"),
+			e.addPath("meta.billed_units.classifications"),
+			e.addPath("meta.billed_units.images"),
 		},
-		input:            m.parse(inputTokens),
-		total:            m.field("usage.total_tokens"),
-		object:           m.field("object"),
-		status:           m.field("status"),
-		eventType:        m.field("type"),
-		altEventType:     m.field("event_type"),
-		interactionInput: m.field("usage.total_input_tokens"),
+		total:            e.addPath("usage.total_tokens"),
+		interactionInput: e.addPath("usage.total_input_tokens"),
+		input:            e.addSums(inputTokens),
+		splitInput:       e.addSums(splitInput),
+		splitOutput:      e.addSums(splitOutput),
 	}
+	return e
 }
+
+// NewLLM returns a meter whose [Meter.Value] is all input and output tokens in the response of a language model. Only
+// such a meter can answer the other questions about a response, such as [Meter.Output].
+func NewLLM(format Format) *Meter { return newMeter(llmExpression, format) }
 
 // MayBeBackground reports whether the response may describe a job that runs in the background. OpenAI marks these.
 // Gemini does not, so each of its interactions may be one.
 func (m *Meter) MayBeBackground() bool {
-	isInteraction := m.hasInteractionEvent || m.markers.object.text == "interaction" || m.markers.interactionInput.found
-	return isInteraction || slices.ContainsFunc(m.markers.background, func(f *field) bool { return f.isTrue })
+	markers := m.expression.markers
+	isInteraction := m.hasInteractionEvent || string(m.labels[objectLabel]) == "interaction" ||
+		m.values[markers.interactionInput.index].found
+	isTrue := func(f *field) bool { return m.values[f.index].isTrue }
+	return isInteraction || slices.ContainsFunc(markers.background, isTrue)
 }
 
 // IsUnfinished reports whether the response is the status of a job that has not finished.
 func (m *Meter) IsUnfinished() bool {
-	status := m.markers.status.text
+	status := string(m.labels[statusLabel])
 	return m.format == JSON && (status == "queued" || status == "in_progress")
 }
 
 // HasOtherUnits reports whether the response is billed in another unit than tokens, as Cohere's Rerank is.
 func (m *Meter) HasOtherUnits() bool {
-	return slices.ContainsFunc(m.markers.otherUnits, func(f *field) bool { return f.value > 0 })
+	isBilled := func(f *field) bool { return m.values[f.index].number > 0 }
+	return slices.ContainsFunc(m.expression.markers.otherUnits, isBilled)
 }
 
 // HasOnlyInput reports whether the usage may be incomplete, because it has no tokens besides the input. An explicit
 // total is complete: a reranker repeats its documents, and generates nothing.
 func (m *Meter) HasOnlyInput() bool {
+	markers := m.expression.markers
 	all, _ := m.Value()
-	input, _ := m.evaluate(m.markers.input)
-	return input > 0 && all <= input && !m.markers.total.found
+	input, _ := m.evaluate(markers.input)
+	return input > 0 && all <= input && !m.values[markers.total.index].found
 }
 
 // Output describes what a language model has sent.
@@ -186,7 +214,10 @@ func (m *Meter) endEvent() {
 	m.endBase64()
 
 	// Gemini puts the type at the end of an event, where the patterns may not see it.
-	eventType := cmp.Or(m.markers.altEventType.text, m.markers.eventType.text)
+	eventType := string(m.labels[eventTypeLabel])
+	if eventType == "" {
+		eventType = string(m.labels[typeLabel])
+	}
 	if strings.HasPrefix(eventType, "interaction.") || strings.HasPrefix(eventType, "step.") {
 		m.hasInteractionEvent = true
 	}
@@ -210,6 +241,6 @@ func (m *Meter) endEvent() {
 
 	m.head = m.head[:0]
 	m.size = Size{}
-	m.markers.altEventType.text = ""
-	m.markers.eventType.text = ""
+	m.labels[eventTypeLabel] = m.labels[eventTypeLabel][:0]
+	m.labels[typeLabel] = m.labels[typeLabel][:0]
 }

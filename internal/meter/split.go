@@ -1,6 +1,6 @@
 package meter
 
-// These expressions name the input and the output in [LLMTokens]. Cached tokens and the results of a provider's tools
+// These expressions name the input and the output in [llmTokens]. Cached tokens and the results of a provider's tools
 // are input, and reasoning is output.
 const (
 	splitInput = inputTokens +
@@ -39,26 +39,12 @@ const (
 		"|meta.billed_units.output_tokens|response.meta.billed_units.output_tokens"
 )
 
-// split has the alternatives of splitInput and splitOutput.
-type split struct {
-	input  [][]*field
-	output [][]*field
-}
-
-// EnableSplit makes a meter for [LLMTokens] also find what [Meter.OutputTokens] needs. Call it before the first
-// [Meter.Write]. It does not change [Meter.Value], and further calls do nothing.
-func (m *Meter) EnableSplit() {
-	if m.split == nil {
-		m.split = &split{input: m.parse(splitInput), output: m.parse(splitOutput)}
-	}
-}
-
 // OutputTokens returns how many of the tokens in [Meter.Value] are output. The others are input. ok is false if the
-// response has reported only a total. It needs [Meter.EnableSplit].
+// response has reported only a total.
 func (m *Meter) OutputTokens() (tokens int, ok bool) {
 	total, _ := m.Value()
-	input, hasInput := m.evaluate(m.split.input)
-	output, hasOutput := m.evaluate(m.split.output)
+	input, hasInput := m.evaluate(m.expression.markers.splitInput)
+	output, hasOutput := m.evaluate(m.expression.markers.splitOutput)
 
 	// What the total has besides the input is output, because some servers count reasoning only in the total.
 	if input > 0 {

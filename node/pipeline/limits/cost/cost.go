@@ -49,15 +49,8 @@ type costMeter struct {
 
 // Add sets up the meter for a value of cost_from, unless there is one, and lets it read the headers of the response.
 func (m *Meters) Add(from string, resp *fasthttp.Response) {
-	i := m.index(from)
-	if i < 0 {
-		i = len(*m)
+	if m.index(from) < 0 {
 		*m = append(*m, newCostMeter(meterName(from), resp))
-	}
-
-	isPart := from == config.LLMInputTokens || from == config.LLMOutputTokens
-	if c := (*m)[i]; isPart && c.json != nil {
-		c.json.EnableSplit()
 	}
 }
 
@@ -76,10 +69,14 @@ func newCostMeter(from string, resp *fasthttp.Response) costMeter {
 	case "header":
 		c.readHeader(resp, name)
 	case config.LLMTokens:
-		c.watchBody(resp, meter.LLMTokens)
+		if format, ok := c.inspectBody(resp); ok {
+			c.json = meter.NewLLM(format)
+		}
 		c.headerTokens, c.headerOutput = bedrockTokens(&resp.Header)
 	case "json":
-		c.watchBody(resp, name)
+		if format, ok := c.inspectBody(resp); ok {
+			c.json = meter.New(name, format)
+		}
 	}
 	return c
 }
@@ -97,12 +94,12 @@ func (c *costMeter) readHeader(resp *fasthttp.Response, name string) {
 	c.known = err == nil && n >= 0
 }
 
-// watchBody prepares to find the cost in the body, with an expression for [meter.New]. The body must be uncompressed
-// JSON, server-sent events or Bedrock's event stream. Other content types are ignored, because a client or a model
-// could have written text in them that looks like a cost.
-func (c *costMeter) watchBody(resp *fasthttp.Response, expression string) {
+// inspectBody notes what kind of body a response has, and returns its format if a meter can read it. The body must be
+// uncompressed JSON, server-sent events or Bedrock's event stream. Other content types are ignored, because a client or
+// a model could have written text in them that looks like a cost.
+func (c *costMeter) inspectBody(resp *fasthttp.Response) (format meter.Format, ok bool) {
 	contentType := mediaType(resp)
-	format := meter.JSON
+	format = meter.JSON
 	switch contentType {
 	case "text/event-stream":
 		format = meter.ServerSentEvents
@@ -112,16 +109,14 @@ func (c *costMeter) watchBody(resp *fasthttp.Response, expression string) {
 
 	hasEvents := format != meter.JSON
 	isJSON := strings.HasSuffix(contentType, "json")
-	if (hasEvents || isJSON) && len(resp.Header.ContentEncoding()) == 0 {
-		c.json = meter.New(expression, format)
-	}
-
 	isNDJSON := strings.HasSuffix(contentType, "ndjson") || contentType == "application/stream+json"
 	isWebSocket := resp.StatusCode() == fasthttp.StatusSwitchingProtocols
 	c.isStream = hasEvents || isNDJSON || isWebSocket
 
 	topLevelType, _, _ := strings.Cut(contentType, "/")
 	c.isMedia = topLevelType == "audio" || topLevelType == "image" || topLevelType == "video"
+
+	return format, (hasEvents || isJSON) && len(resp.Header.ContentEncoding()) == 0
 }
 
 // mediaType returns the Content-Type of a response in lower case, without parameters.
