@@ -22,7 +22,7 @@ import (
 const (
 	maxDepth  = 1000 // of nested objects and arrays; encoding/json has a similar limit
 	maxKeyLen = 256  // longer keys match no path
-	headLen   = 512  // how many bytes of an event are matched against errorEvent and emptyEvent
+	headLen   = 512  // how many bytes of an event isErrorEvent and isEmptyEvent see
 
 	maxValue = math.MaxInt32 * 1024 // largest result of an expression
 )

@@ -1,7 +1,6 @@
 package meter
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 )
@@ -49,16 +48,6 @@ const (
 const inputTokens = "usage.prompt_tokens|usageMetadata.promptTokenCount" +
 	"|usage.input_tokens+usage.cache_creation_input_tokens+usage.cache_read_input_tokens" +
 	"|message.usage.input_tokens+message.usage.cache_creation_input_tokens+message.usage.cache_read_input_tokens"
-
-// These patterns recognize the events of a language model that have no generated content: errors, and bookkeeping such
-// as pings. They see the beginning of an event, without white space. All other events count as content, so that a
-// response in an unknown format is never mistaken for an empty one that costs nothing.
-var (
-	errorEvent = regexp.MustCompile(`^\{("error":(\{|"[^"])|"type":"(error|response\.failed)")`)
-	emptyEvent = regexp.MustCompile(`^($|\[DONE]|\{"type":"(ping|message_start|content_block_start|` +
-		`response\.(created|in_progress|output_item\.added|content_part\.added))")|` +
-		`"delta":\{"role":"assistant"(,"content":(""|null))?(,"refusal":null)?}`)
-)
 
 // isRepeatEvent reports whether an event of OpenAI's Responses repeats what the deltas before it have sent.
 func isRepeatEvent(eventType string) bool {
@@ -213,7 +202,7 @@ func (m *Meter) Output() Output {
 func (m *Meter) endEvent() {
 	m.endBase64()
 
-	// Gemini puts the type at the end of an event, where the patterns may not see it.
+	// Gemini puts the type at the end of an event, which may be beyond its head.
 	eventType := string(m.labels[eventTypeLabel])
 	if eventType == "" {
 		eventType = string(m.labels[typeLabel])
@@ -228,9 +217,9 @@ func (m *Meter) endEvent() {
 	}
 
 	switch {
-	case eventType == "error" || errorEvent.Match(m.head):
+	case eventType == "error" || isErrorEvent(m.head):
 		m.output.HasError = true
-	case eventType == "interaction.created" || eventType == "interaction.status_update" || emptyEvent.Match(m.head):
+	case eventType == "interaction.created" || eventType == "interaction.status_update" || isEmptyEvent(m.head):
 	case isRepeatEvent(eventType):
 		m.output.HasContent = true
 		m.largestRepeat = m.largestRepeat.atLeast(m.size)
