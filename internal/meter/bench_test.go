@@ -82,8 +82,8 @@ func (s sampler) streams() []sample {
 		return encodeMessage(deltaHeader+contentType, payload)
 	}
 	invoke := func() string {
-		text := s.words(1 + s.IntN(4))
-		return encodeChunk(`{"type":"content_block_delta","index":0,"delta":{"type":"text_delta","text":"` + text + `"}}`)
+		delta := `{"type":"text_delta","text":"` + s.words(1+s.IntN(4)) + `"}`
+		return encodeChunk(`{"type":"content_block_delta","index":0,"delta":` + delta + `}`)
 	}
 
 	return []sample{
@@ -135,7 +135,7 @@ func samples() []sample {
 }
 
 // benchmarkSamples measures whole responses, from the creation of the meter to its result.
-func benchmarkSamples(b *testing.B, newMeter func(Format) *Meter) {
+func benchmarkSamples(b *testing.B, create func(Format) *Meter) {
 	b.Helper()
 	for _, sample := range samples() {
 		for _, writeSize := range []int{64, 32 << 10} {
@@ -145,7 +145,7 @@ func benchmarkSamples(b *testing.B, newMeter func(Format) *Meter) {
 				b.ReportAllocs()
 
 				for b.Loop() {
-					meter := newMeter(sample.format)
+					meter := create(sample.format)
 					for part := range slices.Chunk(body, writeSize) {
 						_, _ = meter.Write(part)
 					}

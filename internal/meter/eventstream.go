@@ -3,6 +3,7 @@ package meter
 import (
 	"bytes"
 	"encoding/binary"
+	"slices"
 	"strings"
 )
 
@@ -26,6 +27,16 @@ const (
 
 const base64Alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 
+// base64Values has the value of each digit in base64Alphabet, and -1 for other bytes.
+//
+//nolint:gochecknoglobals // a constant table
+var base64Values = func() (table [256]int8) {
+	for c := range table {
+		table[c] = int8(strings.IndexByte(base64Alphabet, byte(c)))
+	}
+	return table
+}()
+
 // payloadKind says how to read the payload of a message.
 type payloadKind uint8
 
@@ -47,43 +58,53 @@ type eventStream struct {
 	payload    payloadKind
 	broken     bool // a prelude was invalid, so the next message cannot be found
 
-	chunk      *Meter // parses the JSON around the base64
-	chunkBytes *field // the field of chunk that has the base64
-	bits       uint   // the lowest bitCount bits are decoded, but no whole byte yet
-	bitCount   int
+	chunk    *Meter // parses the JSON around the base64
+	bits     uint   // the lowest bitCount bits are decoded, but no whole byte yet
+	bitCount uint
+	decoded  [256]byte // the buffer of decodeBase64
 }
 
 func newEventStream(meter *Meter) *eventStream {
-	chunk := New("bytes", JSON)
-	return &eventStream{meter: meter, chunk: chunk, chunkBytes: chunk.expression.addPath("bytes")}
+	s := &eventStream{meter: meter, chunk: New("bytes", JSON)}
+	s.chunk.onString = s.decodeBase64
+	return s
 }
 
-// read reads the next byte of the stream.
-func (s *eventStream) read(c byte) {
-	if s.broken {
-		s.meter.output.TextBytes++
-		return
+// read reads the next part of the stream.
+func (s *eventStream) read(p []byte) {
+	// take removes the bytes of the message up to an offset from p, as far as p has them.
+	take := func(end int64) []byte {
+		part := p[:min(end-s.offset, int64(len(p)))]
+		p = p[len(part):]
+		s.offset += int64(len(part))
+		return part
 	}
-	s.offset++
 
-	switch {
-	case s.offset <= preludeLen:
-		s.prefix = append(s.prefix, c)
-		if s.offset == preludeLen {
-			s.readPrelude()
+	for len(p) > 0 && !s.broken {
+		switch {
+		case s.offset < preludeLen:
+			s.prefix = append(s.prefix, take(preludeLen)...)
+			if s.offset == preludeLen {
+				s.readPrelude()
+			}
+		case s.offset < s.headersEnd:
+			headers := take(s.headersEnd)
+			room := preludeLen + maxHeadersLen - len(s.prefix)
+			s.prefix = append(s.prefix, headers[:min(len(headers), room)]...)
+			if s.offset == s.headersEnd {
+				s.readHeaders()
+			}
+		case s.offset < s.length-checksumLen:
+			s.readPayload(take(s.length - checksumLen))
+		default:
+			take(s.length)
+			if s.offset == s.length {
+				s.endMessage()
+			}
 		}
-	case s.offset <= s.headersEnd:
-		if len(s.prefix) < preludeLen+maxHeadersLen {
-			s.prefix = append(s.prefix, c)
-		}
-		if s.offset == s.headersEnd {
-			s.readHeaders()
-		}
-	case s.offset <= s.length-checksumLen:
-		s.readPayload(c)
-	case s.offset == s.length:
-		s.endMessage()
 	}
+
+	s.meter.output.TextBytes += len(p) // only a broken stream leaves any
 }
 
 func (s *eventStream) readPrelude() {
@@ -110,32 +131,40 @@ func (s *eventStream) readHeaders() {
 	}
 }
 
-func (s *eventStream) readPayload(c byte) {
+func (s *eventStream) readPayload(p []byte) {
 	switch s.payload {
 	case plainPayload:
-		s.meter.read(c)
+		s.meter.read(p)
 	case chunkPayload:
-		s.chunk.read(c)
-		if s.chunk.state == inString && s.chunk.next == s.chunkBytes {
-			s.decodeBase64(c)
-		}
+		s.chunk.read(p)
 	case ignoredPayload:
 	}
 }
 
-// decodeBase64 reads a character of base64. It skips the opening quote, padding, and the backslash of an escaped slash.
-func (s *eventStream) decodeBase64(c byte) {
-	digit := strings.IndexByte(base64Alphabet, c)
-	if digit < 0 {
-		return
+// decodeBase64 passes a part of a chunk's document to the meter. Unlike encoding/base64, it skips all that is no digit,
+// such as the backslash of an escaped slash, and does not wait for a whole group of four.
+func (s *eventStream) decodeBase64(encoded []byte) {
+	bits, bitCount := s.bits, s.bitCount
+
+	for part := range slices.Chunk(encoded, len(s.decoded)) {
+		decoded := s.decoded[:0]
+		for _, c := range part {
+			digit := base64Values[c]
+			if digit < 0 {
+				continue
+			}
+
+			bits = bits<<6 | uint(digit)
+			bitCount += 6
+			if bitCount >= 8 {
+				bitCount -= 8
+				decoded = append(decoded, byte(bits>>bitCount))
+			}
+		}
+		s.meter.read(decoded)
 	}
 
-	s.bits = s.bits<<6 | uint(digit)
-	s.bitCount += 6
-	if s.bitCount >= 8 {
-		s.bitCount -= 8
-		s.meter.read(byte(s.bits >> s.bitCount))
-	}
+	s.bits, s.bitCount = bits, bitCount
 }
 
 func (s *eventStream) endMessage() {

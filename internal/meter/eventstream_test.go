@@ -65,7 +65,7 @@ func FuzzMeter(f *testing.F) {
 
 			_, _ = meter.Write([]byte(response))
 
-			if len(meter.text) > maxKeyLen || len(meter.head) > headLen || len(meter.nesting) > maxDepth {
+			if len(meter.text) > maxKeyLen || len(meter.head.text) > headBufferLen || len(meter.nesting) > maxDepth {
 				t.Errorf("format %d: the meter keeps too much of %q", format, response)
 			}
 			if tokens, _ := meter.Value(); tokens < 0 || meter.Output().TextBytes > len(response) {

@@ -198,10 +198,23 @@ func (m *Meter) Output() Output {
 	return output
 }
 
-// endEvent classifies the current event, and prepares for the next one.
+// endEvent counts the current event, if there is one, and prepares for the next one.
 func (m *Meter) endEvent() {
 	m.endBase64()
 
+	// A data line ends its event a second time, after the closing brace.
+	if !isBlank(m.head.text) {
+		m.countEvent()
+	}
+
+	m.head.reset()
+	m.size = Size{}
+	m.labels[eventTypeLabel] = m.labels[eventTypeLabel][:0]
+	m.labels[typeLabel] = m.labels[typeLabel][:0]
+}
+
+// countEvent adds the current event to the output.
+func (m *Meter) countEvent() {
 	// Gemini puts the type at the end of an event, which may be beyond its head.
 	eventType := string(m.labels[eventTypeLabel])
 	if eventType == "" {
@@ -212,14 +225,15 @@ func (m *Meter) endEvent() {
 	}
 
 	isComplete := len(m.nesting) == 0
-	if (isComplete && isLastEvent(eventType)) || string(m.head) == "[DONE]" {
+	if (isComplete && isLastEvent(eventType)) || m.head.isDone() {
 		m.output.HasEnded = true
 	}
 
+	kind := m.head.classify()
 	switch {
-	case eventType == "error" || isErrorEvent(m.head):
+	case eventType == "error" || kind == errorEvent:
 		m.output.HasError = true
-	case eventType == "interaction.created" || eventType == "interaction.status_update" || isEmptyEvent(m.head):
+	case eventType == "interaction.created" || eventType == "interaction.status_update" || kind == emptyEvent:
 	case isRepeatEvent(eventType):
 		m.output.HasContent = true
 		m.largestRepeat = m.largestRepeat.atLeast(m.size)
@@ -227,9 +241,4 @@ func (m *Meter) endEvent() {
 		m.output.HasContent = true
 		m.output.Size = m.output.plus(m.size)
 	}
-
-	m.head = m.head[:0]
-	m.size = Size{}
-	m.labels[eventTypeLabel] = m.labels[eventTypeLabel][:0]
-	m.labels[typeLabel] = m.labels[typeLabel][:0]
 }

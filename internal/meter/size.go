@@ -1,5 +1,10 @@
 package meter
 
+import (
+	"bytes"
+	"slices"
+)
+
 // minBase64Len is the length from which an unbroken run of base64 characters is media. No word is that long, and
 // languages without spaces, such as Chinese, are not written in these characters.
 const minBase64Len = 256
@@ -18,18 +23,41 @@ func (s Size) atLeast(other Size) Size {
 	return Size{TextBytes: max(s.TextBytes, other.TextBytes), MediaBytes: max(s.MediaBytes, other.MediaBytes)}
 }
 
-// measure adds a byte of a string value to the size of the current event. isEscaped means that it follows a backslash.
-func (m *Meter) measure(c byte, isEscaped bool) {
-	switch {
-	case m.key == envelopeKey || m.key == metadataKey:
-	case m.key == textKey:
-		m.size.TextBytes++
-	case c == '\\' && !isEscaped: // the next byte decides, because some encoders escape the slashes of base64
-	case c == '/' || (isBase64(c) && !isEscaped):
-		m.base64Len++
-	default:
-		m.endBase64()
-		m.size.TextBytes++
+// measure adds a part of a string value to the size of the current event. isEscaped means that the part follows a
+// backslash.
+func (m *Meter) measure(part []byte, isEscaped bool) {
+	switch m.key {
+	case envelopeKey, metadataKey:
+	case textKey:
+		m.size.TextBytes += len(part)
+	case otherKey:
+		m.measureTextOrMedia(part, isEscaped)
+	}
+}
+
+// measureTextOrMedia counts an escape as one byte. Only an escaped slash continues base64, as some encoders write it.
+func (m *Meter) measureTextOrMedia(part []byte, isEscaped bool) {
+	for len(part) > 0 {
+		if isEscaped && part[0] != '/' {
+			m.endBase64()
+			m.size.TextBytes++
+			part = part[1:]
+		}
+
+		var plain []byte
+		plain, part, isEscaped = bytes.Cut(part, []byte(`\`))
+
+		// A run of base64 that touches neither end of a window is too short for media, so the middle is not read.
+		for window := range slices.Chunk(plain, minBase64Len) {
+			leading := countLeading(window, base64Digit)
+			m.base64Len += leading
+
+			if leading < len(window) {
+				m.endBase64()
+				m.base64Len = countTrailing(window, base64Digit)
+				m.size.TextBytes += len(window) - leading - m.base64Len
+			}
+		}
 	}
 }
 
@@ -41,10 +69,4 @@ func (m *Meter) endBase64() {
 		m.size.TextBytes += m.base64Len
 	}
 	m.base64Len = 0
-}
-
-// isBase64 reports whether c is in the standard or the URL-safe alphabet of base64.
-func isBase64(c byte) bool {
-	isAlphanumeric := (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9')
-	return isAlphanumeric || c == '+' || c == '/' || c == '-' || c == '_'
 }
