@@ -37,7 +37,12 @@ func bedrockTokens(header *fasthttp.ResponseHeader) (tokens, output int) {
 		"X-Amzn-Bedrock-Cache-Read-Input-Token-Count",
 		"X-Amzn-Bedrock-Cache-Write-Input-Token-Count",
 	} {
-		n, err := strconv.ParseUint(string(header.Peek(name)), 10, 32)
+		value := header.Peek(name)
+		if len(value) == 0 {
+			continue // other providers send none of these headers, and an error of strconv allocates
+		}
+
+		n, err := strconv.ParseUint(string(value), 10, 32)
 		if err != nil {
 			continue
 		}
