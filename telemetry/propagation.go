@@ -16,7 +16,10 @@ import (
 // RequestHeader is the header of a client's request. *fasthttp.RequestHeader implements it.
 type RequestHeader interface {
 	Peek(name string) []byte
+	PeekCanonical(name []byte) []byte
 }
+
+var traceparent = []byte("Traceparent") //nolint:gochecknoglobals // a constant
 
 // newPropagator returns the propagators that OTEL_PROPAGATORS lists. It returns nil for the default, W3C Trace Context
 // alone, for which the gateway has a fast path. Baggage needs no propagator, because the gateway forwards that header
@@ -71,7 +74,7 @@ func (b3Propagator) Fields() []string {
 func (t *Tracing) extract(h RequestHeader) trace.SpanContext {
 	propagator := t.propagator
 	if propagator == nil {
-		if len(h.Peek("Traceparent")) == 0 {
+		if len(h.PeekCanonical(traceparent)) == 0 {
 			return trace.SpanContext{}
 		}
 		propagator = propagation.TraceContext{}

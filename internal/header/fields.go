@@ -21,7 +21,7 @@ func Fields(h *fasthttp.RequestHeader) iter.Seq2[[]byte, []byte] {
 // eachField implements [Fields]. If h has cookies, it iterates over a copy, so that fasthttp does not parse them in h.
 func eachField(h *fasthttp.RequestHeader, yield func(name, value []byte) bool) {
 	fields := h
-	hasCookies := len(h.PeekAll(fasthttp.HeaderCookie)) > 0
+	hasCookies := len(Values(h, "Cookie")) > 0
 	if hasCookies {
 		scratch := fasthttp.AcquireRequest()
 		defer ReleaseRequest(scratch)
@@ -50,7 +50,7 @@ var cookieName = []byte(fasthttp.HeaderCookie) //nolint:gochecknoglobals // a co
 
 // Cookies returns all cookies of a request as one line, as the client has written them. The caller must not change it.
 func Cookies(h *fasthttp.RequestHeader) []byte {
-	lines := h.PeekAll(fasthttp.HeaderCookie)
+	lines := Values(h, "Cookie")
 	if len(lines) == 1 {
 		return lines[0]
 	}

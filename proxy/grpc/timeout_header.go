@@ -15,7 +15,7 @@ import (
 // upstream could enforce a deadline that the gateway does not know. The circuit breaker and the login lockouts would
 // then take a timeout that the client has caused for a failure of the upstream.
 func AcceptTimeout(h *fasthttp.RequestHeader, format Format) time.Duration {
-	values := h.PeekAll("Grpc-Timeout")
+	values := header.Values(h, "Grpc-Timeout")
 	if len(values) == 0 {
 		return 0
 	}

@@ -183,7 +183,7 @@ func passInterim(to InterimSender, h *fasthttp.ResponseHeader) {
 // instead of one request (RFC 4559). That connection must not carry another request, or another client would act as
 // this user (traefik/traefik#13902).
 func hasConnectionAuth(h *fasthttp.RequestHeader) bool {
-	for _, value := range h.PeekAll(fasthttp.HeaderAuthorization) {
+	for _, value := range header.Values(h, "Authorization") {
 		for _, scheme := range []string{"NTLM", "Negotiate", "Kerberos"} {
 			if len(value) >= len(scheme) && strings.EqualFold(string(value[:len(scheme)]), scheme) {
 				return true

@@ -94,7 +94,7 @@ func (c *Set) Read(route *routes.Route) (sent auth.Credentials, err error) {
 	cfg := c.settings
 	verifier := c.snapshot.Verifier
 
-	sent.Authorization, err = onlyValue(c.header.PeekAll(fasthttp.HeaderAuthorization))
+	sent.Authorization, err = onlyValue(header.Values(c.header, "Authorization"))
 	if err != nil {
 		return auth.Credentials{}, err
 	}

@@ -116,7 +116,7 @@ func (c *Set) CookieToRemove(route *routes.Route) string {
 func (c *Set) removesAuthorization(route *routes.Route) bool {
 	if route.JWT == config.RemoveJWT {
 		mayHaveJWT := func(value []byte) bool { return bytes.Count(value, []byte(".")) >= 2 }
-		return slices.ContainsFunc(c.header.PeekAll(fasthttp.HeaderAuthorization), mayHaveJWT)
+		return slices.ContainsFunc(header.Values(c.header, "Authorization"), mayHaveJWT)
 	}
 	return route.JWT == config.RemoveAuthorization
 }
@@ -164,5 +164,5 @@ func (c *Set) hasKeyInAuthorization(user *auth.Principal) bool {
 		}
 		return verifier.IsBearerAPIKey(value) // cheaper than HasAPIKey, which would hash every JWT
 	}
-	return slices.ContainsFunc(c.header.PeekAll(fasthttp.HeaderAuthorization), hasKey)
+	return slices.ContainsFunc(header.Values(c.header, "Authorization"), hasKey)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -103,7 +104,7 @@ func (r *Writer) SetError(err error, retryAfter time.Duration) {
 	}
 
 	custom := r.settings.ErrorPages
-	wantsPage := problem.PrefersHTML(string(r.http.Request.Header.Peek("Accept")))
+	wantsPage := problem.PrefersHTML(string(header.Get(&r.http.Request.Header, "Accept")))
 	switch {
 	case wantsPage && custom.HTML != "":
 		resp.Header.SetContentType(problem.PageType)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
@@ -104,7 +105,7 @@ func (r *Writer) SendInterim(h *fasthttp.ResponseHeader, hasRateLimits bool) {
 
 // originOf returns the origin of a request, and "" if it has none or several.
 func originOf(h *fasthttp.RequestHeader) string {
-	origins := h.PeekAll("Origin")
+	origins := header.Values(h, "Origin")
 	if len(origins) != 1 {
 		return ""
 	}
