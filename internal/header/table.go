@@ -84,7 +84,7 @@ var table = map[string]Class{ //nolint:gochecknoglobals // a constant table
 	"x-forwarded-prefix": Forwarding | URLOverride,
 	"x-forwarded-proto":  Forwarding | URLOverride,
 
-	// The client, besides the names that [namesClient] recognizes.
+	// The client, besides the names that [classBySuffix] recognizes.
 	"cf-connecting-ipv6":        ClientAddress,
 	"cf-pseudo-ipv4":            ClientAddress,
 	"cloudfront-viewer-address": ClientAddress,
@@ -157,44 +157,80 @@ var credentialParts = []string{ //nolint:gochecknoglobals // a constant table
 	"-user", "user-id",
 }
 
+// knownName is an entry of the table.
+type knownName struct {
+	name  string
+	class Class
+}
+
+// maxKnownName is a length in bytes that no name in the table exceeds.
+const maxKnownName = 31
+
+// knownNames is the table by the length and the first letter of a name. These two rule out almost all entries, so most
+// names need neither be normalized nor hashed.
+//
+//nolint:gochecknoglobals // a constant table
+var knownNames = func() (index [maxKnownName + 1]['z' - 'a' + 1][]knownName) {
+	for name, class := range table {
+		similar := &index[len(name)][name[0]-'a']
+		*similar = append(*similar, knownName{name: name, class: class})
+	}
+	return index
+}()
+
 // ClassOf returns the classes of a header name. It ignores case, and reads any punctuation as a hyphen, so X_Real_IP
 // has the classes of X-Real-IP. Most names have none.
 func ClassOf[T string | []byte](name T) Class {
-	var stack [64]byte
-	normalized := AppendNormalized(stack[:0], name)
-	class := table[string(normalized)]
+	if len(name) == 0 {
+		return 0
+	}
 
-	switch {
-	case class != 0:
-		return class
-	case bytes.HasPrefix(normalized, []byte("x-forwarded-")):
+	first := normalize(name[0])
+	if len(name) <= maxKnownName && 'a' <= first && first <= 'z' {
+		for _, known := range knownNames[len(name)][first-'a'] {
+			if Same(name, known.name) {
+				return known.class
+			}
+		}
+	}
+
+	if first == 'x' && hasPrefix(name, "x-forwarded-") {
 		return URLOverride
-	case bytes.HasSuffix(normalized, []byte("-cache-control")): // for one CDN (RFC 9213)
-		return Freshness
-	case namesClient(normalized):
-		return ClientAddress
+	}
+	return classBySuffix(name)
+}
+
+// classBySuffix returns the class of a name that ends as CDNs and proxies call their own variant of a header, such as
+// True-Client-IP, X-Azure-ClientIP, CF-Connecting-IP, X-Original-Forwarded-For or CDN-Cache-Control (RFC 9213).
+func classBySuffix[T string | []byte](name T) Class {
+	// Every unknown header of every request gets here, so rule most of them out by their last letter.
+	switch normalize(name[len(name)-1]) {
+	case 'l':
+		if hasSuffix(name, "-cache-control") {
+			return Freshness
+		}
+	case 'p':
+		namesClient := hasSuffix(name, "client-ip") ||
+			hasSuffix(name, "clientip") ||
+			hasSuffix(name, "connecting-ip") ||
+			hasSuffix(name, "real-ip")
+		if namesClient {
+			return ClientAddress
+		}
+	case 'r':
+		if hasSuffix(name, "forwarded-for") {
+			return ClientAddress
+		}
 	}
 	return 0
 }
 
-// namesClient reports whether a normalized name ends as CDNs and proxies call their header for the client's address.
-// Each has its own, such as True-Client-IP, X-Azure-ClientIP, CF-Connecting-IP or X-Original-Forwarded-For.
-func namesClient(name []byte) bool {
-	if len(name) == 0 {
-		return false
-	}
+func hasPrefix[T string | []byte](name T, prefix string) bool {
+	return len(name) >= len(prefix) && Same(name[:len(prefix)], prefix)
+}
 
-	// Every unknown header of every request gets here, so rule most of them out by their last letter.
-	switch name[len(name)-1] {
-	case 'p':
-		return bytes.HasSuffix(name, []byte("client-ip")) ||
-			bytes.HasSuffix(name, []byte("clientip")) ||
-			bytes.HasSuffix(name, []byte("connecting-ip")) ||
-			bytes.HasSuffix(name, []byte("real-ip"))
-	case 'r':
-		return bytes.HasSuffix(name, []byte("forwarded-for"))
-	}
-	return false
+func hasSuffix[T string | []byte](name T, suffix string) bool {
+	return len(name) >= len(suffix) && Same(name[len(name)-len(suffix):], suffix)
 }
 
 // IsCredential reports whether a request header probably identifies a user, judging by the parts of its name.
@@ -244,7 +280,7 @@ func IsOneOf(name []byte, list []string) bool {
 func MatchesOneOf(name []byte, patterns []string) bool {
 	return slices.ContainsFunc(patterns, func(pattern string) bool {
 		prefix, isPrefix := strings.CutSuffix(pattern, "*")
-		return Same(name, prefix) || (isPrefix && len(name) > len(prefix) && Same(name[:len(prefix)], prefix))
+		return Same(name, prefix) || (isPrefix && hasPrefix(name, prefix))
 	})
 }
 
@@ -256,12 +292,21 @@ func AppendNormalized[T string | []byte](b []byte, name T) []byte {
 	return b
 }
 
-func normalize(c byte) byte {
-	if lower := c | 0x20; 'a' <= lower && lower <= 'z' { // in ASCII, this bit turns upper case into lower case
-		return lower
+func normalize(c byte) byte { return normalForms[c] }
+
+// normalForms maps letters to lower case, digits to themselves, and all other bytes to a hyphen.
+//
+//nolint:gochecknoglobals // a constant table
+var normalForms = func() (forms [256]byte) {
+	for c := range forms {
+		switch {
+		case 'a' <= c && c <= 'z', '0' <= c && c <= '9':
+			forms[c] = byte(c)
+		case 'A' <= c && c <= 'Z':
+			forms[c] = byte(c - 'A' + 'a')
+		default:
+			forms[c] = '-'
+		}
 	}
-	if '0' <= c && c <= '9' {
-		return c
-	}
-	return '-'
-}
+	return forms
+}()
