@@ -16,49 +16,69 @@ import (
 // elements of slices up to their capacity. It follows no strings, arrays, pointers, maps or interfaces, and slices that
 // share memory count twice. T must not contain a slice of itself.
 func Func[T any]() func(*T) int {
-	fields := findSlices(reflect.TypeFor[T](), 0)
-	return func(value *T) int { return measure(unsafe.Pointer(value), fields) }
+	l := layoutOf(reflect.TypeFor[T]())
+	return func(value *T) int { return l.measure(unsafe.Pointer(value), 1) }
 }
 
-// sliceField says where a value has a slice.
+// layout says where the values of a type have slices.
+type layout struct {
+	size   int // of a value, in bytes
+	slices []sliceField
+	nested []nestedField // the slices whose elements have slices
+}
+
+// sliceField is a slice in a value.
 type sliceField struct {
-	offset      uintptr      // from the start of the value, in bytes
-	elementSize int          // in bytes
-	nested      []sliceField // the slices of each element
+	offset      uintptr // from the start of the value, in bytes
+	elementSize int     // in bytes
 }
 
-// findSlices returns the slices of a type whose value begins at offset.
-func findSlices(t reflect.Type, offset uintptr) (fields []sliceField) {
+// nestedField is a slice in a value, with the layout of its elements.
+type nestedField struct {
+	offset  uintptr // from the start of the value, in bytes
+	element *layout
+}
+
+func layoutOf(t reflect.Type) *layout {
+	l := &layout{size: int(t.Size())}
+	l.add(t, 0)
+	return l
+}
+
+// add adds the slices of a type whose value begins at offset.
+func (l *layout) add(t reflect.Type, offset uintptr) {
 	switch t.Kind() {
 	case reflect.Slice:
-		fields = append(fields, sliceField{
-			offset:      offset,
-			elementSize: int(t.Elem().Size()),
-			nested:      findSlices(t.Elem(), 0),
-		})
+		element := layoutOf(t.Elem())
+		l.slices = append(l.slices, sliceField{offset: offset, elementSize: element.size})
+		if len(element.slices) > 0 {
+			l.nested = append(l.nested, nestedField{offset: offset, element: element})
+		}
 	case reflect.Struct:
 		for field := range t.Fields() {
-			fields = append(fields, findSlices(field.Type, offset+field.Offset)...)
+			l.add(field.Type, offset+field.Offset)
 		}
 	}
-	return fields
 }
 
-func measure(value unsafe.Pointer, fields []sliceField) (bytes int) {
-	for i := range fields {
-		field := &fields[i]
+// measure returns the bytes in the slices of an array of count values.
+func (l *layout) measure(array unsafe.Pointer, count int) (bytes int) {
+	for i := range count {
+		value := unsafe.Add(array, i*l.size)
 
-		// The pointer and the capacity of a slice are stored in the same way for all element types.
-		slice := *(*[]byte)(unsafe.Add(value, field.offset))
-		bytes += cap(slice) * field.elementSize
-		if field.nested == nil {
-			continue
+		for _, field := range l.slices {
+			bytes += cap(sliceAt(value, field.offset)) * field.elementSize
 		}
-
-		elements := unsafe.Pointer(unsafe.SliceData(slice))
-		for j := range cap(slice) {
-			bytes += measure(unsafe.Add(elements, j*field.elementSize), field.nested)
+		for _, field := range l.nested {
+			if slice := sliceAt(value, field.offset); cap(slice) > 0 {
+				bytes += field.element.measure(unsafe.Pointer(unsafe.SliceData(slice)), cap(slice))
+			}
 		}
 	}
 	return bytes
+}
+
+// sliceAt returns a slice of any type as bytes. Its pointer and its capacity are stored in the same way for all types.
+func sliceAt(value unsafe.Pointer, offset uintptr) []byte {
+	return *(*[]byte)(unsafe.Add(value, offset))
 }
