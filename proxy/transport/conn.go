@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/lazyctx"
 )
 
 var (
@@ -49,10 +51,9 @@ type conn struct {
 	// The fields below belong to the current round trip.
 
 	reader *bufio.Reader // nil while the connection is idle
-	// stopWatching cancels the call of abort that happens when the round trip's context is done. It returns false if
-	// that call has already started.
-	stopWatching func() bool
-	wrote        bool // a byte of the request was sent
+	// onCancel calls abort when the round trip's context is done.
+	onCancel lazyctx.Registration
+	wrote    bool // a byte of the request was sent
 	// readTimeout and writeTimeout limit each single read or write, unless they are 0. They replace the request's
 	// deadline while a body is streamed, because a stream may last arbitrarily long as long as it makes progress.
 	readTimeout, writeTimeout time.Duration

@@ -16,6 +16,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/lazyctx"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
@@ -140,7 +141,7 @@ func (t *http1) roundTripIn(
 			}
 		}
 		c.isUpgrade = req.Upgrade
-		c.stopWatching = context.AfterFunc(ctx, c.abort)
+		c.onCancel = lazyctx.AfterFunc(ctx, c.abort)
 
 		result := t.sendAndReceive(c, req, resp)
 		result.ConnectTime = connectTime

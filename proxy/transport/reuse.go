@@ -55,7 +55,7 @@ func mayHaveLateBody(resp *fasthttp.Response) bool {
 // finish returns the connection to its pool after a round trip, or closes it. isComplete says whether the whole
 // response was read.
 func (c *conn) finish(isComplete bool) {
-	wasAborted := !c.stopWatching()
+	wasAborted := !c.onCancel.Stop()
 	isClean := isComplete && c.isOrdinary && !wasAborted
 	reuse := isClean && c.staysOpen && c.reader.Buffered() == 0
 	if !isClean {
