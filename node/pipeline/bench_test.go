@@ -82,6 +82,6 @@ func BenchmarkResponseHeaders(b *testing.B) {
 		h.Reset()
 		h.Set("Content-Type", "application/json")
 		h.Set("Cache-Control", "no-store")
-		req.response.SetOwnHeaders(&req.limits, nil, isPreflight)
+		req.response.SetOwnHeaders(req.limits, nil, isPreflight)
 	}
 }

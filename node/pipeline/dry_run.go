@@ -44,7 +44,8 @@ func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, creden
 	httpCtx, r, invalid := simulated.Read(cfg.Port, cfg.MaxHeaderBytes, s.Proxies)
 
 	run := &DryRun{Request: r, HTTP: httpCtx, auth: credentials}
-	req := &request{dryRun: run}
+	req := allocateRequest()
+	req.dryRun = run
 	req.begin(p, s, httpCtx, r)
 	req.ctx, req.cancel = context.WithCancel(context.Background())
 	defer req.cancel()

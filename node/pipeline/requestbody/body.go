@@ -313,10 +313,13 @@ func (b *Body) BytesReceived() int64 {
 // Waited returns the total time spent waiting for the client.
 func (b *Body) Waited() time.Duration { return b.waited }
 
-// Reusable returns an empty Body for another request. It has the buffer of b, unless that is large or still in use.
-func (b *Body) Reusable() Body {
+// ReusableBuffer returns the emptied buffer of b for [Body.Reuse], or nil if it is large or still in use.
+func (b *Body) ReusableBuffer() []byte {
 	if b.isShared || cap(b.buffered) > maxReplayableBody {
-		return Body{}
+		return nil
 	}
-	return Body{buffered: b.buffered[:0]}
+	return b.buffered[:0]
 }
+
+// Reuse gives a new Body the buffer of an earlier request.
+func (b *Body) Reuse(buffer []byte) { b.buffered = buffer }
