@@ -57,8 +57,8 @@ type Budget struct {
 	mu       sync.Mutex
 	limit    Limit
 	used     int
-	byClient map[netip.Addr]int // only clients that hold something
-	byShare  map[Share]int      // only shares that hold something
+	byClient holdings[netip.Addr]
+	byShare  holdings[Share]
 }
 
 // New returns a budget that counts each [ErrPerClient] in gateway_client_limit_rejected_total. name is the value of the
@@ -102,7 +102,10 @@ func (b *Budget) checkLimit(client netip.Addr, n int) error {
 	if b.limit.Total > 0 && b.used+n > b.limit.Total {
 		return ErrTotal
 	}
-	if b.limit.PerClient > 0 && client.IsValid() && b.byClient[client]+n > b.limit.PerClient {
+
+	// A client holds no more than all together, so a budget that is little used needs no lookup.
+	mayExceedShare := b.limit.PerClient > 0 && b.used+n > b.limit.PerClient
+	if mayExceedShare && client.IsValid() && b.byClient[client]+n > b.limit.PerClient {
 		if b.rejected != nil {
 			b.rejected.Inc()
 		}
@@ -132,13 +135,26 @@ func (b *Budget) Used() int {
 // add changes what a client holds by n units. b.mu must be held.
 func (b *Budget) add(client netip.Addr, n int) {
 	b.used += n
+	b.byClient.add(client, n)
+}
 
-	if b.byClient == nil {
-		b.byClient = map[netip.Addr]int{}
+// holdings counts the units of each holder. It has entries only for those that hold something.
+type holdings[K comparable] map[K]int
+
+// add changes what a holder has by n units.
+func (h *holdings[K]) add(holder K, n int) {
+	if *h == nil {
+		*h = holdings[K]{}
 	}
-	if held := b.byClient[client] + n; held != 0 {
-		b.byClient[client] = held
+	units := *h
+
+	if n > 0 {
+		units[holder] += n // a single lookup
+		return
+	}
+	if left := units[holder] + n; left != 0 {
+		units[holder] = left
 	} else {
-		delete(b.byClient, client)
+		delete(units, holder)
 	}
 }

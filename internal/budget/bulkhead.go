@@ -59,7 +59,7 @@ func (b *Budget) AcquireFor(client netip.Addr, share Share, n int) error {
 	if err := b.checkLimit(client, n); err != nil {
 		return err
 	}
-	if err := b.checkBulkhead(share, b.byShare[share]+n, b.used+n); err != nil {
+	if err := b.checkBulkhead(share, n, b.used+n); err != nil {
 		return err
 	}
 
@@ -83,7 +83,7 @@ func (b *Budget) Transfer(from, to Share, n int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	if err := b.checkBulkhead(to, b.byShare[to]+n, b.used); err != nil {
+	if err := b.checkBulkhead(to, n, b.used); err != nil {
 		return err
 	}
 
@@ -92,15 +92,16 @@ func (b *Budget) Transfer(from, to Share, n int) error {
 	return nil
 }
 
-// checkBulkhead returns an error unless a share may come to hold so many units while so many are used in all. b.mu must
+// checkBulkhead returns an error unless a share may take n more units, after which so many are used in all. b.mu must
 // be held.
-func (b *Budget) checkBulkhead(share Share, held, used int) error {
+func (b *Budget) checkBulkhead(share Share, n, used int) error {
 	if b.limit.Total == 0 || share.Upstream == NoUpstream || b.isExempt(share) {
 		return nil
 	}
 
 	// Decide as if the last of these units were not taken yet. Otherwise, nobody could take the last one of the budget.
 	free := max(b.limit.Total-used, 0) + 1
+	held := b.byShare[share] + n
 	if float64(held-1) < threshold(free, b.limit.Total) {
 		return nil
 	}
@@ -139,16 +140,7 @@ func threshold(free, total int) float64 {
 
 // addToShare changes what a share holds by n units. b.mu must be held.
 func (b *Budget) addToShare(share Share, n int) {
-	if share.Upstream == NoUpstream {
-		return
-	}
-	if b.byShare == nil {
-		b.byShare = map[Share]int{}
-	}
-
-	if held := b.byShare[share] + n; held != 0 {
-		b.byShare[share] = held
-	} else {
-		delete(b.byShare, share)
+	if share.Upstream != NoUpstream {
+		b.byShare.add(share, n)
 	}
 }
