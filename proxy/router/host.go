@@ -59,6 +59,14 @@ func isHostRune(c rune) bool {
 	return false
 }
 
+// appendHost is like the function [appendHost], but appends nothing if no route depends on the host.
+func (r *Router) appendHost(dst []byte, host string) []byte {
+	if len(r.hosts) == 0 && len(r.domains) == 0 {
+		return dst
+	}
+	return appendHost(dst, host)
+}
+
 // appendHost appends the name in a Host header to dst, in lower case and without the port or a trailing dot.
 // It appends nothing if the name is too long.
 func appendHost(dst []byte, host string) []byte {

@@ -200,10 +200,7 @@ var ErrSkipRoute = errors.New("skip this route")
 // It returns the first error from check. It returns [ErrAmbiguous] if the path is too expensive to check, or if it
 // contains "//", "%2F" or "%5C" and one of its readings matches no route.
 func (l *LenientRouter) Check(method, host, path string, check func(NearMiss) error) error {
-	// Most paths contain no ";", no percent-escape, no empty segment and no dot segment. Decoding and cleaning do not
-	// change such a path, so one lookup is enough.
-	hasOneReading := !strings.ContainsAny(path, ";%") && !strings.Contains(path, "//") && !strings.Contains(path, "/.")
-	if hasOneReading {
+	if hasOneReading(path) {
 		return l.CheckAsWritten(method, host, path, check)
 	}
 
@@ -246,6 +243,19 @@ func (l *LenientRouter) Check(method, host, path string, check func(NearMiss) er
 		}
 	}
 	return nil
+}
+
+// hasOneReading reports whether a path contains no ";", no percent-escape, no empty segment and no dot segment, as most
+// do. Decoding and cleaning do not change such a path, so one lookup is enough.
+func hasOneReading(path string) bool {
+	var previous byte
+	for _, c := range []byte(path) {
+		if c == ';' || c == '%' || (previous == '/' && (c == '/' || c == '.')) {
+			return false
+		}
+		previous = c
+	}
+	return true
 }
 
 // mergeSlashes replaces each run of slashes with one.
@@ -321,7 +331,7 @@ func (l *LenientRouter) lookUp(
 	method, host, reading string, check func(NearMiss) error,
 ) (found lookUpResult, err error) {
 	var stack [maxHost]byte
-	hostName := appendHost(stack[:0], host)
+	hostName := l.strict.appendHost(stack[:0], host)
 	normalized := normalize(reading)
 
 	isMatch := func(e entry) bool { return e.By == BySpelling && e.accepts(method) }

@@ -244,7 +244,7 @@ func (n *node) implyHead() {
 // The error is [ErrNoRoute] or a *[MethodError]. Match allocates only if it fails.
 func (r *Router) Match(method, host, path string) (int, error) {
 	var stack [maxHost]byte
-	hostName := appendHost(stack[:0], host)
+	hostName := r.appendHost(stack[:0], host)
 	if route := r.find(hostName, path, method); route != noRoute {
 		return route.index(), nil
 	}
@@ -289,7 +289,7 @@ func (r *Router) find(host []byte, path, method string) (route routeRef) {
 func (r *Router) search(host []byte, path string, isFound func(*methodTable) bool) {
 	rest, hasMore := strings.CutPrefix(path, "/")
 
-	if r.hosts[string(host)].search(rest, hasMore, isFound) {
+	if len(host) > 0 && r.hosts[string(host)].search(rest, hasMore, isFound) {
 		return
 	}
 
