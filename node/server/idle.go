@@ -26,16 +26,6 @@ const (
 	interrupted              // a shutdown has found the connection fresh or idle
 )
 
-// startIdleTimeout sets the deadline for the next request to begin. The socket gets a deadline of at most parkAfter, so
-// that the session wakes up to park the connection.
-func (c *Conn) startIdleTimeout() {
-	now := time.Now()
-	timeout := c.listener.timeouts().Idle
-
-	c.idleDeadline = now.Add(timeout)
-	_ = c.SetReadDeadline(now.Add(min(timeout, parkAfter))) // if the connection is closed, Read fails too
-}
-
 // park starts a goroutine that waits for the next request on an idle connection, without holding any buffers. During a
 // shutdown, that closes the connection instead.
 func (l *listener) park(conn *Conn) {
