@@ -14,7 +14,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/response"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
@@ -132,7 +131,7 @@ func (req *request) recordRefusal(status int, took time.Duration) {
 		return
 	}
 
-	p := response.ProblemOf(err)
+	p := req.response.ProblemOf(err)
 	kind := refusal.Kind{Route: req.label, Code: req.errorCode()}
 
 	describe := func() refusal.Refusal {

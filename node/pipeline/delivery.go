@@ -1,7 +1,6 @@
 package pipeline
 
 import (
-	"cmp"
 	"errors"
 	"time"
 
@@ -35,7 +34,10 @@ func (req *request) checkClientIsWaiting() {
 // refusals that the response itself reports, that is a response which came too late, or which the upstream or an
 // operator has cut off.
 func (req *request) failure() error {
-	if err := cmp.Or(req.response.Failure(), req.caller.WhyEnded()); err != nil {
+	if err := req.response.Failure(); err != nil {
+		return err
+	}
+	if err := req.caller.WhyEnded(); err != nil {
 		return err
 	}
 
@@ -78,7 +80,7 @@ func (req *request) errorCode() string {
 		return "denied"
 	}
 	if err := req.failure(); err != nil {
-		return response.ProblemOf(err).Code
+		return req.response.ProblemOf(err).Code
 	}
 	return ""
 }

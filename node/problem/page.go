@@ -73,6 +73,10 @@ func roundUp(wait time.Duration) string {
 // Programs accept anything, or JSON.
 func PrefersHTML(accept string) bool {
 	htmlQuality := quality(accept, "text/html", "text/*")
+	if htmlQuality == 0 {
+		return false
+	}
+
 	jsonQuality := quality(accept, "application/json", "application/problem+json", "application/*", "*/*")
 	return htmlQuality > jsonQuality
 }

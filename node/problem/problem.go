@@ -4,7 +4,6 @@
 package problem
 
 import (
-	"encoding/json"
 	"fmt"
 	"strings"
 
@@ -20,6 +19,8 @@ type Problem struct {
 	// Setting is the setting that usually causes this problem. It is shown to operators if the error itself names no
 	// setting.
 	Setting setting.Name
+
+	bodyStart string // the body up to the request ID, which is encoded once because floods are made of errors
 }
 
 // Error returns the code.
@@ -97,21 +98,14 @@ var (
 // so its title says what to do.
 //
 //nolint:gochecknoglobals // a constant
-var AmbiguousSuffix = &Problem{
-	Status: AmbiguousPath.Status,
-	Code:   AmbiguousPath.Code,
-	Title:  "Some servers would ignore the suffix of this path, so it needs a route of its own.",
-}
+var AmbiguousSuffix = New(AmbiguousPath.Status, AmbiguousPath.Code,
+	"Some servers would ignore the suffix of this path, so it needs a route of its own.")
 
 // CreditUsedUp is [QuotaExceeded] for a quota that never resets. It has the same code, so that clients which handle a
 // used-up quota handle it too.
 //
 //nolint:gochecknoglobals // a constant
-var CreditUsedUp = &Problem{
-	Status: QuotaExceeded.Status,
-	Code:   QuotaExceeded.Code,
-	Title:  "The credit is used up.",
-}
+var CreditUsedUp = New(QuotaExceeded.Status, QuotaExceeded.Code, "The credit is used up.")
 
 // CodeRejected is the code of an error for which a middleware has chosen the status and the title.
 const CodeRejected = "rejected"
@@ -119,8 +113,15 @@ const CodeRejected = "rejected"
 // All returns every problem, in the order of their statuses. The caller must not modify the slice.
 func All() []*Problem { return all }
 
-func define(status int, code, title string) *Problem {
+// New returns a problem that [All] does not list.
+func New(status int, code, title string) *Problem {
 	p := &Problem{Status: status, Code: code, Title: title}
+	p.bodyStart = p.encodeStart()
+	return p
+}
+
+func define(status int, code, title string) *Problem {
+	p := New(status, code, title)
 	all = append(all, p)
 	return p
 }
@@ -128,30 +129,4 @@ func define(status int, code, title string) *Problem {
 func (p *Problem) causedBy(name setting.Name) *Problem {
 	p.Setting = name
 	return p
-}
-
-// ContentType is the media type of [Problem.Body].
-const ContentType = "application/problem+json"
-
-// Body returns the response body in JSON. It reveals nothing about the cause.
-func (p *Problem) Body(requestID string) []byte {
-	type details struct {
-		Type      string `json:"type"`
-		Title     string `json:"title"`
-		Status    int    `json:"status"`
-		Code      string `json:"code"`
-		RequestID string `json:"request_id"`
-	}
-
-	body, err := json.Marshal(details{
-		Type:      "about:blank",
-		Title:     p.Title,
-		Status:    p.Status,
-		Code:      p.Code,
-		RequestID: requestID,
-	})
-	if err != nil {
-		panic("BUG: a problem cannot be encoded: " + err.Error())
-	}
-	return body
 }

@@ -30,7 +30,7 @@ func (e *Error) Problem() *problem.Problem {
 	if fiberErr.Code < 400 || fiberErr.Code > 599 {
 		return problem.Internal
 	}
-	return &problem.Problem{Status: fiberErr.Code, Code: problem.CodeRejected, Title: fiberErr.Message}
+	return problem.New(fiberErr.Code, problem.CodeRejected, fiberErr.Message)
 }
 
 // gatewayError is what c.Next returns if the gateway fails or rejects the request. [errors.As] converts it to a

@@ -81,18 +81,19 @@ func (r *Writer) SetError(err error, retryAfter time.Duration) {
 		err = problem.WithProxyHint(err)
 	}
 	r.err = err
+	r.problem = p
 
 	resp := &r.http.Response
 	resp.Reset()
 	resp.SetStatusCode(p.Status)
-	resp.Header.Set("Cache-Control", "no-store")
+	resp.Header.SetCanonical([]byte("Cache-Control"), []byte("no-store"))
 	if r.grpc != "" {
 		r.grpc.SetError(&resp.Header, p.Status, p.Title)
 		return
 	}
 
 	resp.Header.SetContentType(problem.ContentType)
-	resp.Header.Set("X-Content-Type-Options", "nosniff")
+	resp.Header.SetCanonical([]byte("X-Content-Type-Options"), []byte("nosniff"))
 	switch {
 	case p.Status == fasthttp.StatusUnauthorized, p == problem.Forbidden:
 		if p != problem.Forbidden && r.settings.AcceptsBasic(r.route) {
@@ -118,7 +119,8 @@ func (r *Writer) SetError(err error, retryAfter time.Duration) {
 		resp.Header.SetContentType("application/json")
 		resp.SetBodyRaw(p.FillJSON(custom.JSON, r.requestID))
 	default:
-		resp.SetBodyRaw(p.Body(r.requestID))
+		var stack [256]byte
+		resp.SetBody(p.AppendBody(stack[:0], r.requestID))
 	}
 }
 
@@ -163,7 +165,7 @@ func scopeParameter(scopes string) string {
 // memory for the body, which can be large if it comes from a template in error_pages.
 func (r *Writer) ShortenError() {
 	r.Header().SetContentType(problem.ContentType)
-	r.http.Response.SetBodyRaw(ProblemOf(r.err).Body(r.requestID))
+	r.http.Response.SetBodyRaw(r.problem.Body(r.requestID))
 }
 
 // SetServiceRejection copies the answer with which the authorization service has rejected the request to the client's

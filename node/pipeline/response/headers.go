@@ -31,13 +31,18 @@ func (r *Writer) SetOwnHeaders(reservations *limits.Reservations, cookies []stri
 		h.Add(fasthttp.HeaderSetCookie, cookie)
 	}
 	reservations.SetHeaders(h, isUpstreamTighter)
-	setRetryAfter(h, r.err)
+	if r.err == nil {
+		return
+	}
+
+	if r.problem.Status == fasthttp.StatusServiceUnavailable || r.problem == problem.TooManyConnections {
+		setRetryAfter(h, r.err)
+	}
 
 	// The retry information in a gRPC error is derived from the headers above, so it is added last. gRPC-Web also needs
 	// the status in the body.
-	if r.err != nil && r.grpc != "" {
-		p := ProblemOf(r.err)
-		grpc.SetRetryInfo(h, p.Status, p.Title)
+	if r.grpc != "" {
+		grpc.SetRetryInfo(h, r.problem.Status, r.problem.Title)
 		if r.grpc != grpc.Native {
 			r.grpc.SetStatusBody(&r.http.Response)
 		}

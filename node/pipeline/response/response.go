@@ -9,7 +9,6 @@ package response
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"net/netip"
 
@@ -18,6 +17,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy/compress"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
@@ -48,8 +48,9 @@ type Writer struct {
 	isDocument bool // see [Writer.MarkAsDocument]
 
 	// These fields say why the request has failed. They are for operators; the client does not learn the details.
-	err          error // is set if the gateway responds with a problem
-	serviceError error // is set if the authorization service has rejected the request
+	err          error            // is set if the gateway responds with a problem
+	problem      *problem.Problem // what the client learns about err
+	serviceError error            // is set if the authorization service has rejected the request
 }
 
 // Begin initializes the response to a request that has no route yet. format is the gRPC format of the request, or "".
@@ -64,22 +65,26 @@ func (r *Writer) Begin(
 		requestID: requestID,
 		target:    &httpCtx.Response,
 		isHTTP10:  !h.IsHTTP11(),
-		origin:    originOf(h),
 		grpc:      format,
-		cors:      s.CORS,
 	}
+	r.UseCORS(s.CORS)
 }
 
 // UseRoute makes the settings of a route apply to the response. format is the gRPC format of the request on this route.
 func (r *Writer) UseRoute(route *routes.Route, format grpc.Format) {
 	r.route = route
-	r.cors = route.CORS
 	r.grpc = format
+	r.UseCORS(route.CORS)
 }
 
 // UseCORS replaces the CORS rules. It is for a preflight, which takes no route itself, but must be answered with the
 // rules of the route that the actual request will take.
-func (r *Writer) UseCORS(cors *routes.CORS) { r.cors = cors }
+func (r *Writer) UseCORS(cors *routes.CORS) {
+	r.cors = cors
+	if cors.IsEnabled() && r.origin == "" {
+		r.origin = originOf(&r.http.Request.Header)
+	}
+}
 
 // MarkAsDocument notes that the request is for the OpenAPI document of the route's upstream.
 //
@@ -118,7 +123,7 @@ func (r *Writer) Status() int {
 	case translated == 0: // there is no gRPC status
 		return h.StatusCode()
 	case r.err != nil:
-		return ProblemOf(r.err).Status
+		return r.problem.Status
 	}
 	return translated
 }
@@ -126,11 +131,24 @@ func (r *Writer) Status() int {
 // Err returns the error that SetError has written, or nil.
 func (r *Writer) Err() error { return r.err }
 
+// ProblemOf is like the function [ProblemOf], but does not search the response's own error again.
+func (r *Writer) ProblemOf(err error) *problem.Problem {
+	if r.err != nil && err == r.err { //nolint:errorlint // a wrapper can stand for another problem
+		return r.problem
+	}
+	return ProblemOf(err)
+}
+
 // IsRejectedByService reports whether the authorization service has rejected the request.
 func (r *Writer) IsRejectedByService() bool { return r.serviceError != nil }
 
 // Failure returns why the gateway or the authorization service has not served the request, or nil.
-func (r *Writer) Failure() error { return cmp.Or(r.serviceError, r.err) }
+func (r *Writer) Failure() error {
+	if r.serviceError != nil {
+		return r.serviceError
+	}
+	return r.err
+}
 
 // ErrorForLimits returns the request's error for [limits.Result.Err]. It replaces any error of a middleware with
 // [limits.ErrMiddleware], which tells the limits that the middleware may have rejected a password.
