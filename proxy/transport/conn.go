@@ -12,6 +12,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/buffers"
 	"github.com/go-api-gateway-pro/gateway/internal/lazyctx"
 )
 
@@ -125,10 +126,10 @@ func (c *conn) writeRequest(request *fasthttp.Request) error {
 	return w.Flush()
 }
 
-// writeUpload is like writeRequest. But if nothing was read ahead of a stream with a length, the upstream gets each
-// part as it arrives. fasthttp does that only for chunks.
+// writeUpload is like writeRequest. But the upstream gets each part of a stream with a length as it arrives, and
+// without a second copy. fasthttp does that only for chunks.
 func (c *conn) writeUpload(req *Request) error {
-	if !req.IsBodyStream() || len(req.BodyStart) > 0 || req.Header.ContentLength() == chunked {
+	if !req.IsBodyStream() || req.Header.ContentLength() == chunked {
 		return c.writeRequest(req.Request)
 	}
 
@@ -143,7 +144,7 @@ func (c *conn) writeUpload(req *Request) error {
 // unbuffered writes the result of each read at once.
 type unbuffered struct{ io.Writer }
 
-func (u unbuffered) ReadFrom(r io.Reader) (int64, error) { return io.Copy(u.Writer, r) }
+func (u unbuffered) ReadFrom(r io.Reader) (int64, error) { return buffers.Copy(u.Writer, r) }
 
 // Write writes to the connection. If writeTimeout is set, each call gets that much time. It records in c.wrote whether
 // any bytes were sent. A partial TLS record does not count, because the upstream cannot decrypt it.

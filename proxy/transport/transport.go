@@ -135,7 +135,7 @@ type Request struct {
 	// finishes before the request does. It is required if there is a body stream.
 	StopBody func()
 	// BodyStart is the beginning of the body stream, which still returns these bytes. Without it, a stream of known
-	// length is sent unbuffered, and is the last request on its HTTP/1.1 connection.
+	// length is the last request on its HTTP/1.1 connection.
 	BodyStart []byte
 }
 
