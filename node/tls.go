@@ -11,6 +11,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/server/acme"
 	"github.com/go-api-gateway-pro/gateway/node/server/sni"
+	"github.com/go-api-gateway-pro/gateway/node/server/tickets"
 )
 
 // serverTLS returns the TLS configuration of the data port, or nil if no certificate is configured. A changed
@@ -40,18 +41,35 @@ func (n *Node) serverTLS(cfg config.ServerTLS) (*tls.Config, error) {
 		tlsConfig.NextProtos = append(tlsConfig.NextProtos, acme.ChallengeProtocol)
 	}
 
+	if err := n.buildTickets(); err != nil {
+		return nil, err
+	}
+	n.tickets.Configure(tlsConfig)
+
 	if cfg.ClientCAFile != "" {
 		tlsConfig.ClientAuth = tls.VerifyClientCertIfGiven // routes decide whether they need a client certificate
-		tlslimit.LimitClientCertificates(tlsConfig)
 
 		// Look up the certificate authorities for each handshake, because a reload can change them.
 		tlsConfig.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
 			current := tlsConfig.Clone()
 			current.ClientCAs = n.pipeline.Snapshot().ClientCAs
+			n.tickets.Configure(current)
+			tlslimit.LimitClientCertificates(current)
 			return current, nil
 		}
 	}
 	return tlsConfig, nil
+}
+
+// buildTickets creates the keyring for session tickets, and shares it with the other nodes.
+func (n *Node) buildTickets() error {
+	n.tickets = tickets.New(n.options.Now)
+	if err := n.tickets.UseSecrets(n.pipeline.Snapshot().Config.Cluster.SecretKey); err != nil {
+		return err
+	}
+
+	n.tickets.SetBroadcast(n.cluster.AddState("tickets", n.tickets))
+	return nil
 }
 
 // selectCertificate returns the best certificate for the host name that the client asks for, see package sni.

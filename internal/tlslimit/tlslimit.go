@@ -89,13 +89,14 @@ func (s *limitedSocket) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// LimitClientCertificates sets the hooks VerifyPeerCertificate and WrapSession, so that client certificates neither
-// take much memory, nor make a later handshake too large.
+// LimitClientCertificates sets the hook VerifyPeerCertificate and extends WrapSession, which must be set. Client
+// certificates then neither take much memory, nor make a later handshake too large.
 func LimitClientCertificates(config *tls.Config) {
 	config.VerifyPeerCertificate = checkURIs
 
+	wrap := config.WrapSession
 	config.WrapSession = func(conn tls.ConnectionState, session *tls.SessionState) ([]byte, error) {
-		ticket, err := config.EncryptTicket(conn, session)
+		ticket, err := wrap(conn, session)
 		if len(ticket) > maxTicket {
 			return []byte("none"), nil // the hook cannot decline, but an invalid ticket only causes a full handshake
 		}

@@ -90,8 +90,8 @@ var longChain = sync.OnceValue(func() tls.Certificate {
 	return clientChain(4, testutil.Must(rsa.GenerateKey(rand.Reader, 4096)))
 })
 
-// A session ticket contains the client's certificates, and comes back in the next ClientHello. Another node cannot read
-// it, and so gets the certificates too.
+// A session ticket contains the client's certificates, and comes back in the next ClientHello. A node of another
+// cluster cannot read it, and so gets the certificates too.
 func checkLongChain(t *testing.T, first *node) {
 	other := startNode(t, first.protocol, "")
 
