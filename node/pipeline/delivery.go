@@ -53,6 +53,15 @@ func (req *request) failure() error {
 	return nil
 }
 
+// problemOf returns the problem for the result of [request.failure]. If that is the error in the response, it need not
+// be searched again.
+func (req *request) problemOf(failure error) *problem.Problem {
+	if p := req.response.Problem(); p != nil && !req.response.IsRejectedByService() {
+		return p
+	}
+	return response.ProblemOf(failure)
+}
+
 // isCutOff reports whether the upstream has broken off a body that should have had an end.
 func (req *request) isCutOff() bool {
 	if !errors.Is(req.exchange.BodyErr, proxy.ErrUpstreamIncomplete) {
@@ -80,7 +89,7 @@ func (req *request) errorCode() string {
 		return "denied"
 	}
 	if err := req.failure(); err != nil {
-		return req.response.ProblemOf(err).Code
+		return req.problemOf(err).Code
 	}
 	return ""
 }

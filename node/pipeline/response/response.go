@@ -131,13 +131,8 @@ func (r *Writer) Status() int {
 // Err returns the error that SetError has written, or nil.
 func (r *Writer) Err() error { return r.err }
 
-// ProblemOf is like the function [ProblemOf], but does not search the response's own error again.
-func (r *Writer) ProblemOf(err error) *problem.Problem {
-	if r.err != nil && err == r.err { //nolint:errorlint // a wrapper can stand for another problem
-		return r.problem
-	}
-	return ProblemOf(err)
-}
+// Problem returns the problem that SetError has written, or nil.
+func (r *Writer) Problem() *problem.Problem { return r.problem }
 
 // IsRejectedByService reports whether the authorization service has rejected the request.
 func (r *Writer) IsRejectedByService() bool { return r.serviceError != nil }
