@@ -21,6 +21,25 @@ func limitSendBuffers(port *net.TCPListener) {
 	control(port, func(fd int) { _ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent) })
 }
 
+// inheritsKeepAlive means that a connection gets the TCP keep-alive settings of its port.
+const inheritsKeepAlive = true
+
+// setKeepAlive gives all connections of the port the TCP keep-alive that is the default of package net. That package
+// would make four system calls for each connection.
+func setKeepAlive(port *net.TCPListener) {
+	const (
+		intervalSeconds = 15
+		probes          = 9
+	)
+
+	control(port, func(fd int) {
+		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1)
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, intervalSeconds)
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, intervalSeconds)
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPCNT, probes)
+	})
+}
+
 // setAckTimeout sets TCP_USER_TIMEOUT, so that the kernel drops the connection if the client acknowledges nothing for
 // this long. Without it, the kernel keeps the unsent rest of a response for minutes after the connection is closed.
 func setAckTimeout(conn *net.TCPConn, timeout time.Duration) {

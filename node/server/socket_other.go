@@ -9,6 +9,10 @@ import (
 
 func limitSendBuffers(*net.TCPListener) {}
 
+const inheritsKeepAlive = false
+
+func setKeepAlive(*net.TCPListener) {}
+
 func setAckTimeout(*net.TCPConn, time.Duration) {}
 
 // receivedBytes returns 0, because this system does not report a client's progress. So the write timeout is never
