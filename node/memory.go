@@ -39,6 +39,7 @@ import (
 //	evicted responses that are being sent          a quarter of max_cache_bytes
 //	a list of the usage                            maxListedCallers
 //	large OpenAPI documents that are being loaded  4
+//	buffers and pipes for large bodies             4 MiB, 4 MiB for WebSockets, 8 MiB in the kernel
 //	responses to /metrics                          8
 //	spans; pending Redis calls                     4,096; 4,096 for each batcher
 //	lockouts; invalidations                        50,000; 5,000

@@ -106,12 +106,18 @@ func (c *conn) prepare(deadline time.Time, mayBlock bool) bool {
 
 // Read reads from the connection. If readTimeout is set, each call gets that much time.
 func (c *conn) Read(b []byte) (int, error) {
-	if c.readTimeout > 0 {
-		if err := c.SetReadDeadline(time.Now().Add(c.readTimeout)); err != nil {
-			return 0, err
-		}
+	if err := c.renewReadDeadline(); err != nil {
+		return 0, err
 	}
 	return c.Conn.Read(b)
+}
+
+// renewReadDeadline applies readTimeout, if there is one.
+func (c *conn) renewReadDeadline() error {
+	if c.readTimeout == 0 {
+		return nil
+	}
+	return c.SetReadDeadline(time.Now().Add(c.readTimeout))
 }
 
 // writeRequest writes a request with its body.

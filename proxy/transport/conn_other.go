@@ -2,7 +2,11 @@
 
 package transport
 
-import "github.com/valyala/fasthttp"
+import (
+	"syscall"
+
+	"github.com/valyala/fasthttp"
+)
 
 // poller cannot inspect sockets on this platform.
 type poller struct{}
@@ -12,3 +16,5 @@ func (c *conn) initPoller() {}
 func (c *conn) isIdle() bool { return true }
 
 func (c *conn) writeAndWait(request *fasthttp.Request) error { return c.writeRequest(request) }
+
+func (*conn) plainSocket() syscall.RawConn { return nil }

@@ -35,6 +35,14 @@ func (c *conn) initPoller() {
 	}
 }
 
+// plainSocket returns the socket if it carries HTTP without TLS, and otherwise nil.
+func (c *conn) plainSocket() syscall.RawConn {
+	if c.isTLS {
+		return nil
+	}
+	return c.poll.raw
+}
+
 // isIdle reports whether the connection is open and has no unread input. It neither blocks nor consumes data.
 func (c *conn) isIdle() bool {
 	if c.poll.raw == nil {
