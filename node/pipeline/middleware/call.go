@@ -358,7 +358,7 @@ func (call *Call) applyChanges() error {
 	to.Header.SetMethod(req.Method)
 	to.Header.SetHost(req.Host)
 	to.Header.SetProtocol(protocol)
-	header.Copy(&to.Header, &from.Header, func(name []byte, _ header.Class) (skip bool) {
+	header.Import(&to.Header, &from.Header, func(name []byte, _ header.Class) (skip bool) {
 		// Some servers treat X_Tenant and X-Tenant as one header. If both are present, drop the unusual spelling, so
 		// that a client cannot override a header that a middleware has set. Cookies are added below.
 		isAlias := header.MayBeAlias(name) && len(from.Header.PeekBytes(header.AppendNormalized(nil, name))) > 0
