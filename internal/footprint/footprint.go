@@ -63,14 +63,18 @@ func (l *layout) add(t reflect.Type, offset uintptr) {
 
 // measure returns the bytes in the slices of an array of count values.
 func (l *layout) measure(array unsafe.Pointer, count int) (bytes int) {
-	for i := range count {
-		value := unsafe.Add(array, i*l.size)
+	end := uintptr(count * l.size)
+	step := uintptr(l.size)
 
-		for _, field := range l.slices {
-			bytes += cap(sliceAt(value, field.offset)) * field.elementSize
+	for _, field := range l.slices {
+		for offset := field.offset; offset < end; offset += step {
+			bytes += cap(sliceAt(array, offset)) * field.elementSize
 		}
-		for _, field := range l.nested {
-			if slice := sliceAt(value, field.offset); cap(slice) > 0 {
+	}
+
+	for _, field := range l.nested {
+		for offset := field.offset; offset < end; offset += step {
+			if slice := sliceAt(array, offset); cap(slice) > 0 {
 				bytes += field.element.measure(unsafe.Pointer(unsafe.SliceData(slice)), cap(slice))
 			}
 		}
