@@ -1,18 +1,12 @@
--- This file accounts for leases: tokens that nodes take before they need them. It is the first part of the script, so
--- it also defines what gcra.lua has in common with it.
+-- This file accounts for leases: tokens that nodes take before they need them. It comes between common.lua and
+-- gcra.lua.
 --
 -- Leased tokens are charged at once, but a node may use them later, when the bucket is full again. To
 -- keep a client from using a full burst plus the leases, each call raises the bucket's debt to at least the sum of all
 -- leases. Redis does not track single leases. It divides time into periods, and keeps the sum of the leases for this
 -- period and for the one before.
-local max, min, floor, ceil = math.max, math.min, math.floor, math.ceil
-
 local nanos_per_second = 1000000000
-local micros_per_second = 1000000
 local epoch = 1483228800 -- 1 January 2017, as in redis_rate
-
-local time = redis.call("TIME")
-local unix_micros = time[1] * micros_per_second + time[2]
 local now = unix_micros / micros_per_second - epoch
 
 -- A lease counts until the end of the next period, which is longer than its node can use it.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/limiter/quota/history"
 	"github.com/go-api-gateway-pro/gateway/limiter/quota/ledger"
 )
@@ -159,7 +160,7 @@ func (s *Set) sendTable(
 		return err
 	}
 
-	script := redisclient.NewScript(historyScript + carryScript)
+	script := redisclient.NewScript(limiter.CommonScript + historyScript + carryScript)
 	var batch [][]any
 	batchRows := 0
 
@@ -203,9 +204,9 @@ func (s *Set) runCarryScripts(script redisclient.Script, commands [][]any) error
 
 	calls := make([]redisclient.Call, len(commands))
 	for i, command := range commands {
-		calls[i] = redisclient.NewCall(ctx, command)
+		calls[i] = script.NewCall(ctx, command)
 	}
-	s.redis.Run(ctx, script, calls)
+	s.redis.Run(ctx, calls)
 
 	for _, call := range calls {
 		if err := call.Err(); err != nil {

@@ -1,5 +1,5 @@
 -- Adds a count from a node's state file to the count in Redis, see carry.go. quota.lua describes the value, and
--- history.lua comes before this file.
+-- common.lua and history.lua come before this file.
 --
 -- KEYS[1] is the count, and KEYS[3] is its history. KEYS[2] has how many tokens this state file has added to it, so a
 -- repeated call adds nothing. The argument is carryArgs, as JSON.

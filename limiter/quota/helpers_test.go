@@ -288,7 +288,7 @@ func startSync(node *Set) *call { return node.takeDirty(node.dirtyCounters(), no
 // runInRedis lets Redis run a call, without telling the node of the reply.
 func runInRedis(t *testing.T, node *Set, c *call) {
 	t.Helper()
-	node.redis.Run(t.Context(), node.script, []redisclient.Call{node.newScript(t.Context(), c.items)})
+	node.redis.Run(t.Context(), []redisclient.Call{node.newScript(t.Context(), c.items)})
 }
 
 // failCall completes a call for one bucket with an error.

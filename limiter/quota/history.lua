@@ -9,11 +9,6 @@
 local max_split_rows = 200 -- history.MaxSplitRows
 local other_split = "(other)" -- history.Other
 
--- Formats a number as an integer, without an exponent.
-local function integer(number)
-  return string.format("%.0f", number)
-end
-
 -- Returns a history that collects changes for store_history, or nil if the key cannot be read.
 local function open_history(key)
   local total = redis.pcall("HGET", key, "total")

@@ -145,7 +145,7 @@ func (s *Set) replayBatch(batch []replay) (firstErr error) {
 		return nil
 	}
 
-	s.redis.Run(ctx, s.script, scripts)
+	s.redis.Run(ctx, scripts)
 
 	for i, r := range replays {
 		values, err := s.valuesOf(scripts[i], 1, sent)

@@ -128,10 +128,10 @@ func (s *Set) exchange(ctx context.Context, calls []*call) {
 		for _, p := range slices.Concat(c.released, c.renewed, c.acquired) {
 			command = append(command, p.name)
 		}
-		sent[i] = redisclient.NewCall(ctx, command)
+		sent[i] = s.script.NewCall(ctx, command)
 	}
 
-	s.redis.Run(ctx, s.script, sent)
+	s.redis.Run(ctx, sent)
 
 	for i, c := range calls {
 		values, err := sent[i].Result()

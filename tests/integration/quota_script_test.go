@@ -288,5 +288,5 @@ func TestAbortedQuotaScriptRollsNothingBack(t *testing.T) {
 
 // quotaScriptFiles returns the parts of the script of quotas, in their order.
 func quotaScriptFiles() []string {
-	return []string{"quota/history.lua", "quota/receipts.lua", "quota/quota.lua"}
+	return []string{"common.lua", "quota/history.lua", "quota/receipts.lua", "quota/quota.lua", "quota/quotas_only.lua"}
 }

@@ -414,8 +414,9 @@ func TestFailedShardDoesNotFailOtherCalls(t *testing.T) {
 	config.TimeoutMS = noTimeout
 
 	// The key "a" belongs to the last master, and "b" to the first.
-	onFailed := redisclient.NewCall(t.Context(), []any{"eval", "return {1}", 1, "a"})
-	onHealthy := redisclient.NewCall(t.Context(), []any{"eval", "return {1}", 1, "b"})
+	script := redisclient.NewScript("return {1}")
+	onFailed := script.NewCall(t.Context(), []any{"eval", script.Source, 1, "a"})
+	onHealthy := script.NewCall(t.Context(), []any{"eval", script.Source, 1, "b"})
 	newRedisClient(t, config).SendOnce(t.Context(), []redisclient.Call{onFailed, onHealthy})
 
 	if err := onHealthy.Err(); err != nil {

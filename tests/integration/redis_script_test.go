@@ -30,6 +30,11 @@ func readScript(t *testing.T, files ...string) (script string) {
 	return script
 }
 
+// rateScriptFiles returns the parts of the script for rates.
+func rateScriptFiles() []string {
+	return []string{"common.lua", "leases.lua", "gcra.lua", "rates_only.lua"}
+}
+
 // scriptBucket is a bucket as a node remembers it, in tokens.
 type scriptBucket struct {
 	wait           int // tokens for which a request can wait
@@ -74,14 +79,14 @@ func TestLimiterScriptAgreesWithAModel(t *testing.T) {
 	t.Parallel()
 	t.Run("Redis", func(t *testing.T) {
 		t.Parallel()
-		compareScript(t, runInRedis(t, harness.StartRedis(t), "leases.lua", "gcra.lua"))
+		compareScript(t, runInRedis(t, harness.StartRedis(t), rateScriptFiles()...))
 	})
 
 	// Some Redis-compatible servers have a newer Lua.
 	t.Run("Lua 5.4", func(t *testing.T) {
 		t.Parallel()
 		harness.Require(t, "limiter script in Lua 5.4", "lua5.4")
-		compareScript(t, runInLua(t, "leases.lua", "gcra.lua"))
+		compareScript(t, runInLua(t, rateScriptFiles()...))
 	})
 }
 
@@ -289,7 +294,7 @@ func overwrite(t *testing.T, server *harness.Redis, key, value string) {
 func TestLimiterScriptAfterManipulation(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
-	run := runInRedis(t, server, "leases.lua", "gcra.lua")
+	run := runInRedis(t, server, rateScriptFiles()...)
 
 	// Each call asks for the only token, from a node that knows nothing about the bucket.
 	keys := []string{"rate:bucket", "rate:bucket:refunded", "rate:bucket:leases"}
