@@ -15,7 +15,7 @@
 // # Rules
 //
 //  1. Redis stores the buckets, in the format of redis_rate. One script takes the tokens of a request from all of its
-//     buckets, or from none (check.go, gcra.lua).
+//     buckets, or from none (check.go, gcra.lua). Package quota can make that a part of its own script (join.go).
 //  2. A strict limit calls Redis for each request. Small rates are strict by default, see [Limit.AutoStrict]. For
 //     the others, a node leases tokens: it takes them before it needs them, and can use them for 20 seconds (lease.go,
 //     leases.lua). For all limits, it remembers for up to a second that a bucket is empty. This is the deny cache.

@@ -19,7 +19,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
-// The tests of a quota together with a rate are in tests/node/virtual, and those with a real Redis in
+// More tests of a quota together with a rate are in tests/node/virtual, and those with a real Redis are in
 // tests/integration.
 
 func TestMain(m *testing.M) {
@@ -288,7 +288,7 @@ func startSync(node *Set) *call { return node.takeDirty(node.dirtyCounters(), no
 // runInRedis lets Redis run a call, without telling the node of the reply.
 func runInRedis(t *testing.T, node *Set, c *call) {
 	t.Helper()
-	node.redis.Run(t.Context(), []redisclient.Call{node.newScript(t.Context(), c.items)})
+	node.redis.Run(t.Context(), []redisclient.Call{node.newScript(t.Context(), c, c.items)})
 }
 
 // failCall completes a call for one bucket with an error.

@@ -11,12 +11,7 @@ const unconfirmedRetry = 5 * time.Second
 
 // decideLocallyLocked decides a request without Redis. If it admits the request, the next call reports it.
 func (s *Set) decideLocallyLocked(c *call, v view) {
-	c.allowed = true
-	for i := range c.items {
-		it := &c.items[i]
-		it.decideLocally(v)
-		c.allowed = c.allowed && !it.rejects()
-	}
+	c.allowed = c.fitsLocally(v)
 
 	c.source = limiter.SourceOpen
 	for i := range c.items {
@@ -32,6 +27,18 @@ func (s *Set) decideLocallyLocked(c *call, v view) {
 		}
 		s.noteDirtyLocked(it.counter)
 	}
+}
+
+// fitsLocally sets the results of all items from what this node knows, and reports whether they admit the request. It
+// takes no tokens.
+func (c *call) fitsLocally(v view) bool {
+	fits := true
+	for i := range c.items {
+		it := &c.items[i]
+		it.decideLocally(v)
+		fits = fits && !it.rejects()
+	}
+	return fits
 }
 
 // decideLocally sets the result of an item from what this node knows. It takes no tokens.

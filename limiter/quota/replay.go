@@ -138,7 +138,8 @@ func (s *Set) replayBatch(batch []replay) (firstErr error) {
 		}
 
 		ofEarlierProcess := &counter{key: r.key, receiptsKey: r.key + ":" + r.process}
-		scripts = append(scripts, s.newScript(ctx, []item{{counter: ofEarlierProcess, args: args}}))
+		replay := &call{items: []item{{counter: ofEarlierProcess, args: args}}}
+		scripts = append(scripts, s.newScript(ctx, replay, replay.items))
 		replays = append(replays, r)
 	}
 	if len(scripts) == 0 {
@@ -148,7 +149,7 @@ func (s *Set) replayBatch(batch []replay) (firstErr error) {
 	s.redis.Run(ctx, scripts)
 
 	for i, r := range replays {
-		values, err := s.valuesOf(scripts[i], 1, sent)
+		values, err := s.valuesOf(scripts[i], valuesPerItem, sent)
 		if err != nil {
 			firstErr = cmp.Or(firstErr, err)
 			continue

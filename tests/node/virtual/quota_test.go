@@ -161,7 +161,7 @@ routes:
 	}
 }
 
-// The second node learns only from Redis that the quota is used up, after it has checked the rate. The long
+// The second node learns only from Redis that the quota is used up, when it also checks the rate. The long
 // timeout_ms plays no part.
 func TestRateIsNotChargedForWhatAQuotaRejects(t *testing.T) {
 	t.Parallel()
