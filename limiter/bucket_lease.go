@@ -18,14 +18,17 @@ type lease struct {
 	expiresAt instant // when the remaining tokens expire, which is leaseTime after the last renewal
 	demand    demand  // decides the size of the next lease
 
-	isRenewing bool       // a call is renewing the lease
-	renewedAt  unixMicros // when Redis executed the last renewal that has a reply; Redis finds the lease by it
+	isRenewing bool        // a call is renewing the lease
+	renewedAt  unixSeconds // when Redis executed the last renewal that has a reply; Redis finds the lease by it
 
 	// Redis also uses renewals to count the nodes that use the bucket, see [bucket.nodes]. It counts a node for one
 	// to two idle timeouts after its last renewal.
-	activeSince instant       // since when the node has renewed without a gap of an idle timeout
-	idleTimeout time.Duration // the limit's idle timeout at the last renewal, or 0 before the first one
+	idlePeriods uint32  // see [lease.idleTimeout]; in units of leaseTime
+	activeSince instant // since when the node has renewed without a gap of an idle timeout
 }
+
+// idleTimeout returns the limit's idle timeout at the last renewal, or 0 before the first one.
+func (l *lease) idleTimeout() time.Duration { return time.Duration(l.idlePeriods) * leaseTime }
 
 // use takes n tokens for a request.
 func (l *lease) use(n tokens) {
@@ -76,8 +79,8 @@ func (l *lease) failRenewal() { l.isRenewing = false }
 // counted is the new size of the lease in Redis. Redis counts this node as a user of the bucket for at least
 // another idleTimeout.
 func (l *lease) confirmRenewal(sent instant, executed unixMicros, counted debt, idleTimeout time.Duration) {
-	previousTimeout := l.idleTimeout
-	l.idleTimeout = idleTimeout
+	previousTimeout := l.idleTimeout()
+	l.idlePeriods = uint32(idleTimeout / leaseTime)
 
 	isFirstRenewal := previousTimeout == 0
 	if isFirstRenewal || l.isIdle(sent, previousTimeout) {
@@ -89,7 +92,7 @@ func (l *lease) confirmRenewal(sent instant, executed unixMicros, counted debt, 
 	l.isRenewing = false
 	l.counted = counted
 	l.expiresAt = sent.add(leaseTime)
-	l.renewedAt = executed
+	l.renewedAt = executed.toSeconds()
 }
 
 // isIdle reports whether the last renewal, which was leaseTime before expiresAt, is older than the timeout.
@@ -101,9 +104,9 @@ func (l *lease) isIdle(now instant, timeout time.Duration) bool {
 // have used the bucket for a while first. If it is not the only one, it waits for more than an idle timeout. By then,
 // each other node has either received a count that includes this node, or has stopped trusting its own count. See
 // [bucket.nodes].
-func (l *lease) countTrustedAt(nodes int) instant {
+func (l *lease) countTrustedAt(nodes int32) instant {
 	if nodes > 1 {
-		return l.activeSince.add(leaseTime + l.idleTimeout)
+		return l.activeSince.add(leaseTime + l.idleTimeout())
 	}
 	return l.activeSince.add(stickyTime)
 }
@@ -111,13 +114,13 @@ func (l *lease) countTrustedAt(nodes int) instant {
 // awaitRecount postpones [lease.countTrustedAt] until at least two idle timeouts from now. It is called when the node
 // count in Redis may be too low, because Redis needs that long to count all nodes again.
 func (l *lease) awaitRecount(now instant) {
-	l.activeSince = now.add(max(2*l.idleTimeout-stickyTime, 0))
+	l.activeSince = now.add(max(2*l.idleTimeout()-stickyTime, 0))
 }
 
 // demand estimates how many tokens this node needs from a bucket in one period of busyTime. It is an exponential moving
 // average with a half-life of one period.
 type demand struct {
-	period  int64   // the index of the current period
+	period  uint32  // the index of the current period, which wraps around after some years
 	current float32 // the tokens requested in the current period
 	average float32 // the tokens per period before the current one
 }
@@ -126,8 +129,12 @@ type demand struct {
 func (d *demand) add(n tokens, now instant) {
 	const maxHalvings = 64
 
-	period := int64(now) / int64(busyTime)
-	if passed := period - d.period; passed > 0 {
+	period := uint32(now / instant(busyTime))
+	if isFirstRequest := d.current == 0; isFirstRequest {
+		d.period = period
+	}
+
+	if passed := int32(period - d.period); passed > 0 {
 		d.average = (d.average + d.current) / 2
 		if passed > 1 {
 			// Each period without requests halves the average again.

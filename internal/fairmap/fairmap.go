@@ -5,12 +5,18 @@
 // Within a group, it evicts with the CLOCK algorithm (Corbató, "A Paging Experiment with the Multics System", 1968): a
 // hand passes over the values, and spares those that were used since its last pass. That approximates LRU, and a use
 // only sets a flag.
+//
+// There can be a value for each client, so the map is intrusive: a value embeds the [Node] with its key, and the map
+// allocates nothing for it.
 package fairmap
 
 import (
+	"hash/maphash"
 	"iter"
 	"runtime"
 	"sync"
+
+	"github.com/go-api-gateway-pro/gateway/internal/hashtable"
 )
 
 const (
@@ -30,52 +36,68 @@ const (
 	Pinned                 // it must stay
 )
 
+// Node makes the struct that embeds it a [Value]. V is the pointer to that struct.
+type Node[V any] struct {
+	hashtable.Link[V]
+
+	// Key is set by [Map.Add], and must not change while the value is in the map.
+	Key string
+
+	group  *group[V]
+	index  int32 // in group.values
+	weight int32
+}
+
+func (n *Node[V]) node() *Node[V] { return n }
+
+// Value is a pointer to a struct that embeds a [Node]. It can be in one map at a time, and under one key.
+type Value[V any] interface {
+	hashtable.Member[V]
+	node() *Node[V]
+}
+
 // Map maps keys to values. No method takes a time that grows with the number of values. It is not safe for concurrent
 // use.
-type Map[V any] struct {
-	entries map[string]*entry[V]
+type Map[V Value[V]] struct {
+	seed    maphash.Seed
+	values  *hashtable.Table[V]
 	groups  map[string]*group[V] // by name; none is empty
 	largest *group[V]            // the group from which values are evicted
 	added   int                  // how many values were added since the last call of Trim
 }
 
-type entry[V any] struct {
-	key    string
-	value  V
-	group  *group[V]
-	index  int32 // in group.entries
-	weight int32
-	isUsed bool // since the hand last passed
-}
-
 type group[V any] struct {
-	name    string
-	entries []*entry[V]
-	weight  int // the sum of its entries' weights
-	hand    int // the index of the last candidate for eviction
+	name   string
+	values []V
+	isUsed []bool // for each value, whether it was used since the hand last passed
+	weight int    // the sum of its values' weights
+	hand   int    // the index of the last candidate for eviction
 }
 
 // New returns an empty map.
-func New[V any]() *Map[V] {
-	return &Map[V]{entries: map[string]*entry[V]{}, groups: map[string]*group[V]{}}
+func New[V Value[V]]() *Map[V] {
+	seed := maphash.MakeSeed()
+	hashOf := func(value V) uint64 { return maphash.String(seed, value.node().Key) }
+
+	return &Map[V]{seed: seed, values: hashtable.New(hashOf), groups: map[string]*group[V]{}}
 }
 
 // Len returns the number of values.
-func (m *Map[V]) Len() int { return len(m.entries) }
+func (m *Map[V]) Len() int { return m.values.Len() }
 
-// Get returns the value for a key, or the zero value. That does not count as a use.
-func (m *Map[V]) Get(key []byte) (value V) {
-	if e := m.entries[string(key)]; e != nil {
-		return e.value
-	}
-	return value
+// Get returns the value for a key, or nil. That does not count as a use.
+func (m *Map[V]) Get(key []byte) V {
+	return m.values.Find(maphash.Bytes(m.seed, key), func(value V) bool { return value.node().Key == string(key) })
 }
 
 // Use is like [Map.Get], but protects the value from the next eviction that looks at it.
-func (m *Map[V]) Use(key []byte) (value V) {
-	if e := m.entries[string(key)]; e != nil {
-		e.isUsed = true
-		return e.value
+func (m *Map[V]) Use(key []byte) V {
+	var none V
+
+	value := m.Get(key)
+	if value != none {
+		n := value.node()
+		n.group.isUsed[n.index] = true
 	}
 	return value
 }
@@ -92,17 +114,11 @@ func (m *Map[V]) AddWeighted(groupName, key string, value V, weight int) {
 		m.groups[groupName] = g
 	}
 
-	e := &entry[V]{
-		key:    key,
-		value:  value,
-		group:  g,
-		index:  int32(len(g.entries)),
-		weight: int32(weight),
-		isUsed: true,
-	}
-	g.entries = append(g.entries, e)
+	*value.node() = Node[V]{Key: key, group: g, index: int32(len(g.values)), weight: int32(weight)}
+	g.values = append(g.values, value)
+	g.isUsed = append(g.isUsed, true)
 	g.weight += weight
-	m.entries[key] = e
+	m.values.Add(value)
 	m.added++
 
 	m.noteSize(g)
@@ -116,20 +132,26 @@ func (m *Map[V]) noteSize(g *group[V]) {
 }
 
 // Delete deletes the value for a key, which the map must contain.
-func (m *Map[V]) Delete(key string) {
-	e := m.entries[key]
-	delete(m.entries, key)
+func (m *Map[V]) Delete(key string) { m.delete(m.Get([]byte(key))) }
 
-	// The group's last entry fills the gap.
-	g := e.group
-	last := len(g.entries) - 1
-	g.entries[e.index] = g.entries[last]
-	g.entries[e.index].index = e.index
-	g.entries[last] = nil
-	g.entries = g.entries[:last]
-	g.weight -= int(e.weight)
+func (m *Map[V]) delete(value V) {
+	m.values.Delete(value)
 
-	if len(g.entries) > 0 {
+	n := value.node()
+	g := n.group
+	g.weight -= int(n.weight)
+	n.group = nil
+
+	// The group's last value fills the gap.
+	last := len(g.values) - 1
+	g.values[last].node().index = n.index
+	g.values[n.index] = g.values[last]
+	g.isUsed[n.index] = g.isUsed[last]
+	clear(g.values[last:])
+	g.values = g.values[:last]
+	g.isUsed = g.isUsed[:last]
+
+	if len(g.values) > 0 {
 		return
 	}
 
@@ -157,42 +179,45 @@ func (m *Map[V]) Trim(size int, worth func(V) Worth, evicted func(V)) {
 
 // Evict evicts one value and returns it. It returns false if all candidates are pinned. The map must not be empty.
 func (m *Map[V]) Evict(worth func(V) Worth) (value V, ok bool) {
-	victim := m.largest.findVictim(worth)
-	if victim == nil {
-		return value, false
+	value, ok = m.largest.findVictim(worth)
+	if ok {
+		m.delete(value)
 	}
-
-	m.Delete(victim.key)
-	return victim.value, true
+	return value, ok
 }
 
-// findVictim returns the next entry that is worthless or was not used recently. If there is none among the candidates,
-// it returns the last one that is not pinned, or nil.
-func (g *group[V]) findVictim(worth func(V) Worth) (victim *entry[V]) {
+// findVictim returns the next value that is worthless or was not used recently. If there is none among the candidates,
+// it returns the last one that is not pinned.
+func (g *group[V]) findVictim(worth func(V) Worth) (victim V, ok bool) {
 	for range evictScan {
-		g.hand = (g.hand + 1) % len(g.entries)
-		candidate := g.entries[g.hand]
+		g.hand = (g.hand + 1) % len(g.values)
+		candidate := g.values[g.hand]
 
-		candidateWorth := worth(candidate.value)
+		candidateWorth := worth(candidate)
 		if candidateWorth == Pinned {
 			continue
 		}
-		if candidateWorth == Worthless || !candidate.isUsed {
-			return candidate
+		if candidateWorth == Worthless || !g.isUsed[g.hand] {
+			return candidate, true
 		}
 
-		candidate.isUsed = false
+		g.isUsed[g.hand] = false
 		victim = candidate
+		ok = true
 	}
-	return victim
+	return victim, ok
 }
 
-// All iterates over the values. As with a Go map, values may be added and deleted during the loop.
+// All iterates over the values. Values may be added and deleted during the loop. It can then miss the new ones, and
+// return others twice.
 func (m *Map[V]) All() iter.Seq[V] {
 	return func(yield func(V) bool) {
-		for _, e := range m.entries {
-			if !yield(e.value) {
-				return
+		for _, g := range m.groups {
+			// A deletion moves a value toward the front, so a loop from the back misses none.
+			for i := len(g.values) - 1; i >= 0; i = min(i, len(g.values)) - 1 {
+				if !yield(g.values[i]) {
+					return
+				}
 			}
 		}
 	}

@@ -120,6 +120,8 @@ type cache struct {
 
 // entry is a cached answer.
 type entry struct {
+	fairmap.Node[*entry]
+
 	answer         Answer
 	storedAt       time.Time
 	isRevalidating bool // a request is asking the service again
