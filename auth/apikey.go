@@ -159,13 +159,13 @@ func (v *Verifier) principalOfKey(k APIKey) (Principal, error) {
 	first := v.issuers[0] // its forward_claims and user_claim apply to API keys too
 	claims := k.claims(first.userClaim)
 
-	p, err := v.principalOf(claims, first, APIKeyIssuer)
+	id, err := v.identityOf(claims, first, APIKeyIssuer)
 	if err != nil {
 		return Principal{}, err
 	}
 
-	v.keepClaims(&p, claims, v.ClaimSetOfKey(k))
-	return p, nil
+	v.keepClaims(&id, claims, v.ClaimSetOfKey(k))
+	return id.principal(), nil
 }
 
 // HasAPIKeys reports whether there may be an API key, either in the configuration or in the store.
@@ -259,7 +259,7 @@ func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Princi
 	p, err := v.principalOfKey(APIKey{Name: k.Name, Scope: k.Scope, Claims: k.Claims})
 	if err == nil {
 		p.key = &keySecret{hash: sum}
-		v.cache.put(key, cacheEntry{principal: p, version: version, validUntil: toUnixMilli(now.Add(keyCacheTTL))})
+		v.cache.put(key, cacheResult{principal: p, version: version, validUntil: toUnixMilli(now.Add(keyCacheTTL))})
 	}
 	return p, err
 }

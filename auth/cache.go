@@ -3,19 +3,18 @@ package auth
 import (
 	"crypto/sha256"
 	"errors"
-	"math"
+	"hash/maphash"
 	"reflect"
 	"slices"
 	"sync"
 	"time"
-	"unsafe"
-
-	"github.com/hashicorp/golang-lru/v2/simplelru"
+	"unique"
 
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
+	"github.com/go-api-gateway-pro/gateway/internal/hashtable"
 )
 
-// DefaultCacheBytes is the size of a [Cache] on a node with enough memory. It holds more than 100,000 typical tokens.
+// DefaultCacheBytes is the size of a [Cache] on a node with enough memory. It holds more than 200,000 typical tokens.
 const DefaultCacheBytes = 64 << 20
 
 // errNotCached is a cache miss: the caller must verify the credential itself.
@@ -27,6 +26,9 @@ var errNotCached = errors.New("not cached")
 // Entries are found by the SHA-256 digest of their credential. So an entry needs less memory than a token, and a heap
 // dump of the cache contains nothing to log in with.
 //
+// An entry is two allocations: a [cacheEntry], and the [record] of its principal. For a token from Keycloak, that is
+// about 250 bytes.
+//
 // Tokens with a valid signature are cached even if they have expired. Tokens without one are never cached, so a flood
 // of forged tokens cannot evict real ones.
 //
@@ -34,10 +36,12 @@ var errNotCached = errors.New("not cached")
 // once, unless the reload has changed their [verifierSettings].
 type Cache struct {
 	maxBytes int
+	seed     maphash.Seed
 
-	mu      sync.Mutex // guards the fields below
-	entries *simplelru.LRU[cacheKey, *cacheEntry]
-	bytes   int // the sum of the sizes of all entries
+	mu      sync.Mutex // guards the fields below, and the links of all entries
+	entries *hashtable.Table[*cacheEntry]
+	ring    cacheEntry // closes the list of entries: ring.older is the most recently used, and ring.newer the least
+	bytes   int        // the sum of the sizes of all entries
 
 	settings        verifierSettings // of the latest Verifier
 	settingsVersion uint64           // grows whenever settings changes
@@ -55,20 +59,39 @@ func tokenKey(token []byte) cacheKey {
 	return cacheKey{kind: bearerToken, digest: sha256.Sum256(token)}
 }
 
-// cacheEntry is the result of verifying a credential. It must not be modified after it was added.
-type cacheEntry struct {
+// cacheResult is the result of verifying a credential.
+type cacheResult struct {
 	principal  Principal // empty if the token had expired before it was verified
 	version    cacheVersion
 	validFrom  unixMilli
 	validUntil unixMilli
 }
 
+// cacheEntry stores a [cacheKey] and its [cacheResult]. Only its links change after it was added. There is one for each
+// active user, so it has only what differs between users. See TestMemoryOfACachedToken.
+type cacheEntry struct {
+	hashtable.Link[*cacheEntry]
+
+	newer, older *cacheEntry // by their last use
+
+	digest     [sha256.Size]byte
+	record     record // of the principal
+	validFrom  unixMilli
+	validUntil unixMilli
+	common     unique.Handle[cacheCommon]
+}
+
+// cacheCommon is the rest of a [cacheEntry], which the tokens of an issuer usually share.
+type cacheCommon struct {
+	kind      credentialKind
+	version   cacheVersion
+	principal Principal // without its record and its user
+}
+
 // unixMilli is a time in milliseconds since 1970. It needs a third of the memory of a [time.Time].
 type unixMilli int64
 
 func toUnixMilli(t time.Time) unixMilli { return unixMilli(t.UnixMilli()) }
-
-func (m unixMilli) time() time.Time { return time.UnixMilli(int64(m)) }
 
 // cacheVersion identifies what a credential was verified with. An entry with another version is a cache miss, because
 // its key may have been removed since, or a route may require other claims.
@@ -98,9 +121,11 @@ func (s verifierSettings) equal(other verifierSettings) bool {
 
 // NewCache returns an empty Cache that needs at most about maxBytes of memory.
 func NewCache(maxBytes int) *Cache {
-	// The cache is bounded by bytes, so the number of entries needs no limit. NewLRU fails only for a limit below 1.
-	entries, _ := simplelru.NewLRU[cacheKey, *cacheEntry](math.MaxInt, nil)
-	return &Cache{maxBytes: maxBytes, entries: entries}
+	c := &Cache{maxBytes: maxBytes, seed: maphash.MakeSeed()}
+	c.entries = hashtable.New(func(e *cacheEntry) uint64 { return maphash.Comparable(c.seed, e.digest) })
+	c.ring.newer = &c.ring
+	c.ring.older = &c.ring
+	return c
 }
 
 // versionOf returns the version under which a new Verifier caches its results. It is the version of the previous
@@ -119,40 +144,59 @@ func (c *Cache) versionOf(settings verifierSettings) uint64 {
 // get returns the principal of a cached credential. The error is errExpired or errNotCached. It does not allocate.
 func (c *Cache) get(key cacheKey, version cacheVersion, now time.Time) (Principal, error) {
 	c.mu.Lock()
-	entry, isFound := c.entries.Get(key)
+	entry := c.findLocked(key)
+	if entry != nil {
+		entry.unlink()
+		c.linkAsNewestLocked(entry)
+	}
 	c.mu.Unlock()
 
-	if !isFound || entry.version != version {
+	if entry == nil || entry.common.Value().version != version {
 		return Principal{}, errNotCached
 	}
 
 	// If the clock was set back, the token may not be valid yet. Or it may be valid again after it was cached as
 	// expired, in which case the entry has no principal. Both need a new verification.
-	isExpired := !now.Before(entry.validUntil.time())
-	wasExpired := entry.principal.User == ""
-	if now.Before(entry.validFrom.time()) || (wasExpired && !isExpired) {
+	at := toUnixMilli(now)
+	isExpired := at >= entry.validUntil
+	wasExpired := entry.record == ""
+	if at < entry.validFrom || (wasExpired && !isExpired) {
 		return Principal{}, errNotCached
 	}
-
 	if isExpired {
 		return Principal{}, errExpired
 	}
-	return entry.principal, nil
+
+	p := entry.common.Value().principal
+	p.setRecord(entry.record)
+	return p, nil
 }
 
 // put adds or replaces the entry of a credential, and evicts entries until the cache fits its memory.
-func (c *Cache) put(key cacheKey, entry cacheEntry) {
+func (c *Cache) put(key cacheKey, result cacheResult) {
+	common := cacheCommon{kind: key.kind, version: result.version, principal: result.principal}
+	common.principal.setRecord("")
+
+	entry := &cacheEntry{
+		digest:     key.digest,
+		record:     result.principal.record,
+		validFrom:  result.validFrom,
+		validUntil: result.validUntil,
+		common:     unique.Make(common),
+	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	if replaced, exists := c.entries.Peek(key); exists {
-		c.bytes -= replaced.size()
+	if replaced := c.findLocked(key); replaced != nil {
+		c.deleteLocked(replaced)
 	}
-	c.entries.Add(key, &entry)
+	c.entries.Add(entry)
+	c.linkAsNewestLocked(entry)
 	c.bytes += entry.size()
 
 	for c.bytes > c.maxBytes {
-		c.evictOldestLocked()
+		c.deleteLocked(c.ring.newer)
 	}
 }
 
@@ -165,39 +209,64 @@ func (c *Cache) evictExpired(now time.Time) {
 	defer c.mu.Unlock()
 
 	for range maxEvictions {
-		_, oldest, exists := c.entries.GetOldest()
-		if !exists || now.Before(oldest.validUntil.time()) {
+		oldest := c.ring.newer
+		if oldest == &c.ring || toUnixMilli(now) < oldest.validUntil {
 			return
 		}
-		c.evictOldestLocked()
+		c.deleteLocked(oldest)
 	}
 }
 
-func (c *Cache) evictOldestLocked() {
-	_, evicted, _ := c.entries.RemoveOldest()
-	c.bytes -= evicted.size()
+// findLocked returns the entry of a credential, or nil.
+func (c *Cache) findLocked(key cacheKey) *cacheEntry {
+	matches := func(e *cacheEntry) bool { return e.digest == key.digest && e.common.Value().kind == key.kind }
+	return c.entries.Find(maphash.Comparable(c.seed, key.digest), matches)
+}
+
+func (c *Cache) deleteLocked(e *cacheEntry) {
+	c.entries.Delete(e)
+	e.unlink()
+	c.bytes -= e.size()
+}
+
+func (c *Cache) linkAsNewestLocked(e *cacheEntry) {
+	e.newer = &c.ring
+	e.older = c.ring.older
+	e.newer.older = e
+	e.older.newer = e
+}
+
+// unlink takes the entry out of the list.
+func (e *cacheEntry) unlink() {
+	e.newer.older = e.older
+	e.older.newer = e.newer
 }
 
 // size returns about how many bytes an entry needs. TestCacheIsBounded compares the sum with the heap.
 func (e *cacheEntry) size() int {
-	const indexBytes = 200 // the element of the LRU list, the slot in its map, and the rounding of allocations
+	const (
+		entryBytes  = 112 // the struct, and its part of the table
+		commonBytes = 400 // a cacheCommon, and what package unique needs for it
+	)
 
-	return indexBytes + int(unsafe.Sizeof(*e)) + e.principal.Size()
+	p := e.common.Value().principal
+	p.record = e.record
+
+	size := entryBytes + p.Size()*9/8 // the allocator rounds up by at most an eighth
+	if sharesNothing := p.key != nil || p.refresh != nil; sharesNothing {
+		size += commonBytes + len(p.headerNames)
+	}
+	return size
 }
 
-// Size returns about how many bytes of memory the principal refers to, without the struct itself.
-func (p Principal) Size() int {
-	const stringBytes = int(unsafe.Sizeof(""))
+// Size returns about how many bytes of memory the principal refers to, without the struct itself and what it shares
+// with others.
+func (p *Principal) Size() int {
+	const keyBytes = 48 // a keySecret
 
-	size := len(p.User) + len(p.tokenID) + len(p.allClaims) + len(p.claimSet) + len(p.requirementsMet)
-	for _, h := range p.Headers {
-		size += 2*stringBytes + len(h.Value)
-	}
-	for _, value := range p.claimValues {
-		size += stringBytes + len(value)
-	}
+	size := len(p.record)
 	if p.key != nil {
-		size += int(unsafe.Sizeof(*p.key))
+		size += keyBytes
 	}
 	if p.refresh != nil {
 		size += p.refresh.size()

@@ -14,22 +14,21 @@ import (
 )
 
 // addUser caches a token for a user with a UUID, a token ID and one more claim, and returns its key. The entry needs
-// about 500 bytes plus the claim, and has not expired for isCached.
+// about 240 bytes plus the claim, and has not expired for isCached.
 func addUser(c *Cache, user int, claim string) cacheKey {
 	uuid := func() string { return fmt.Sprintf("%08d-1111-2222-3333-444444444444", user) }
 	name := uuid()
 	key := tokenKey([]byte(name))
 
-	c.put(key, cacheEntry{
-		principal: Principal{
-			User:        name,
-			Headers:     []Header{{Name: "X-User-ID", Value: name}},
-			claimValues: []string{strings.Clone(claim)},
-			tokenID:     uuid(),
-			claimSet:    claimSetOf(map[string]any{"iss": "idp", "sub": name, "jti": name, "plan": claim}),
-		},
-		validUntil: toUnixMilli(time.Unix(10, 0)),
-	})
+	id := identity{
+		user:         name,
+		headerNames:  headerNamesOf([]forwardedClaim{{claim: "sub", header: "X-User-ID"}}),
+		headerValues: []string{name},
+		claimValues:  []string{claim},
+		tokenID:      uuid(),
+		claimSet:     claimSetOf(map[string]any{"iss": "idp", "sub": name, "jti": name, "plan": claim}),
+	}
+	c.put(key, cacheResult{principal: id.principal(), validUntil: toUnixMilli(time.Unix(10, 0))})
 	return key
 }
 
@@ -70,7 +69,7 @@ func TestCacheIsBounded(t *testing.T) {
 		})
 	}
 
-	f("small claims", 100_000, "pro")                   // about 50 MB
+	f("small claims", 100_000, "pro")                   // about 24 MB
 	f("large claims", 5000, strings.Repeat("x", 8<<10)) // about 40 MB
 }
 

@@ -48,14 +48,15 @@ func (v *Verifier) verifyCertificate(raw []byte) (Principal, error) {
 	settings := v.issuers[0] // its forward_claims and user_claim apply to certificates too
 	claims := map[string]any{"sub": revocation.CertificateUser + name, "subject": cert.Subject.String()}
 	claims[settings.userClaim] = revocation.CertificateUser + name
-	p, err := v.principalOf(claims, settings, certificateIssuer)
+	id, err := v.identityOf(claims, settings, certificateIssuer)
 	if err != nil {
 		return Principal{}, err
 	}
-	v.keepClaims(&p, claims, claimSetOf(claims))
-	p.issuedAt = toUnixMilli(cert.NotBefore)
+	v.keepClaims(&id, claims, claimSetOf(claims))
+	id.issuedAt = toUnixMilli(cert.NotBefore)
+	p := id.principal()
 
-	v.cache.put(key, cacheEntry{
+	v.cache.put(key, cacheResult{
 		principal:  p,
 		version:    version,
 		validFrom:  toUnixMilli(cert.NotBefore),

@@ -9,7 +9,9 @@ import (
 )
 
 // ClaimSet returns all claims of the user, for looking up blocks. It does not allocate.
-func (p *Principal) ClaimSet() claimset.Set { return p.claimSet }
+func (p *Principal) ClaimSet() claimset.Set {
+	return claimset.Unpack(p.record.field(claimSetField), p.sample)
+}
 
 // claimSetOf returns the claims of a token or a certificate, under the names that [findClaim] understands.
 func claimSetOf(claims map[string]any) claimset.Set {

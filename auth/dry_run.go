@@ -69,7 +69,8 @@ func (d *DryRun) verify(v *Verifier, token string) (Principal, error) {
 			if err != nil {
 				return Principal{}, fmt.Errorf("%w: %w", ErrInvalid, issuer.settings.explain(parsed, err))
 			}
-			return v.principalOfToken(parsed.Header, claims, issuer)
+			id, err := v.identityOfToken(parsed.Header, claims, issuer)
+			return id.principal(), err
 		}
 	}
 
@@ -91,9 +92,9 @@ func (d *DryRun) assumeToken(v *Verifier) (Principal, error) {
 		claims[name] = value
 	}
 
-	p, err := v.principalOfToken(nil, claims, issuer)
-	p.issuedAt = toUnixMilli(v.now())
-	return p, err
+	id, err := v.identityOfToken(nil, claims, issuer)
+	id.issuedAt = toUnixMilli(v.now())
+	return id.principal(), err
 }
 
 // assumeKey returns the principal of the configured or stored API key that the sub claim names. If there is no such

@@ -24,6 +24,8 @@ type issuer struct {
 	userClaim       string
 	userPrefix      string
 	forwardedClaims []forwardedClaim
+	headerNames     record // of forwardedClaims
+	sampler         claimSampler
 	leeway          time.Duration
 	parser          *jwt.Parser    // checks the algorithm and the signature
 	validator       *jwt.Validator // checks the claims
@@ -39,6 +41,7 @@ func newIssuer(c Config, path string, sources keys.Sources, now func() time.Time
 		secrets.Keys = append(secrets.Keys, []byte(c.decodeSecret(key)))
 	}
 
+	forwardedClaims := sortedForwardedClaims(c.ForwardClaims)
 	options := parserOptions(c, leeway, now)
 	return &issuer{
 		name:            c.Name,
@@ -46,7 +49,8 @@ func newIssuer(c Config, path string, sources keys.Sources, now func() time.Time
 		secrets:         secrets,
 		sources:         sources,
 		userClaim:       c.UserClaim,
-		forwardedClaims: sortedForwardedClaims(c.ForwardClaims),
+		forwardedClaims: forwardedClaims,
+		headerNames:     headerNamesOf(forwardedClaims),
 		leeway:          leeway,
 		parser:          jwt.NewParser(options...),
 		validator:       jwt.NewValidator(options...),

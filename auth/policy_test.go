@@ -216,8 +216,8 @@ func TestAPIKeysHaveScopesAndClaims(t *testing.T) {
 		t.Errorf("got %+v and %v, want the user key:one of the tenant acme", principal, err)
 	}
 	wantHeaders := []Header{{"X-User-ID", "key:one"}, {"X-Tenant", "acme"}}
-	if !slices.Equal(principal.Headers, wantHeaders) {
-		t.Errorf("got the headers %v, want %v", principal.Headers, wantHeaders)
+	if got := slices.Collect(principal.Headers()); !slices.Equal(got, wantHeaders) {
+		t.Errorf("got the headers %v, want %v", got, wantHeaders)
 	}
 
 	if _, err := policy.Authenticate(Credentials{APIKey: []byte("key-two")}); !errors.Is(err, ErrForbidden) {

@@ -1,13 +1,16 @@
 package auth
 
 import (
+	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"iter"
 	"maps"
 	"math/big"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/claimset"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
@@ -15,57 +18,92 @@ import (
 )
 
 // Principal is an authenticated user. It is cached and shared between requests, so it must not be
-// modified. Its strings remain valid after the request.
+// modified. Its strings remain valid after the request. Reading it does not allocate, apart from [Principal.Claims].
 type Principal struct {
 	// User is the value of the user claim, with the issuer's user_prefix before it. It is never empty.
 	User string
 	// Issuer is the name of the issuer.
 	Issuer string
-	// Headers are the forwarded claims, sorted by claim.
-	Headers []Header
 
-	claimValues     []string  // values of Options.Claims, or textlessClaim
-	allClaims       string    // JSON; empty without Options.KeepsAllClaims
-	requirementsMet []bool    // results for Options.Requirements
-	tokenID         string    // claim jti, or ""
-	issuedAt        unixMilli // claim iat, or zero
-
-	claimSet claimset.Set // all claims, because an operator can block any of them later
+	// record has all that differs between the tokens of an issuer, see record.go. User is a part of it.
+	record      record
+	headerNames record          // of the issuer's forward_claims, sorted by claim
+	sample      claimset.Sample // see [claimSampler]
 
 	key     *keySecret    // is nil unless the credential is an API key
 	refresh *refreshToken // is nil unless the credential is a refresh token
 }
 
+// setRecord sets the record, and the user in it.
+func (p *Principal) setRecord(r record) {
+	p.record = r
+	p.User = r.field(userField)
+}
+
+// Headers iterates over the forwarded claims, sorted by claim.
+func (p *Principal) Headers() iter.Seq[Header] {
+	return func(yield func(Header) bool) {
+		names := p.headerNames
+		values := record(p.record.field(headersField))
+
+		for names != "" {
+			var h Header
+			h.Name, names = names.cut()
+			h.Value, values = values.cut()
+			if h.Value == sameAsUser {
+				h.Value = p.User
+			}
+
+			if h.Value != "" && !yield(h) {
+				return
+			}
+		}
+	}
+}
+
 // Meets reports whether the user meets the requirement with a number from [InternRequirement]. Everybody meets the
 // number 0, which stands for no requirement. The zero Principal meets no other.
-func (p Principal) Meets(requirement int) bool {
+func (p *Principal) Meets(requirement int) bool {
 	if requirement == 0 {
 		return true
 	}
-	return requirement <= len(p.requirementsMet) && p.requirementsMet[requirement-1]
+
+	isMet := p.record.field(requirementsField)
+	return requirement <= len(isMet) && isMet[requirement-1] == 1
 }
 
 // Claim returns the value of the claim Options.Claims[i], formatted as for a forwarded header, or "" if there is none.
-// It does not allocate.
-func (p Principal) Claim(i int) string {
-	if i < 0 || i >= len(p.claimValues) || p.claimValues[i] == textlessClaim {
-		return ""
+func (p *Principal) Claim(i int) string {
+	if value := p.claimValue(i); value != textlessClaim {
+		return value
 	}
-	return p.claimValues[i]
+	return ""
 }
 
 // HasTextlessClaim reports whether the claim Options.Claims[i] has a value that [Principal.Claim] cannot return, such
 // as an object. Null and the empty string are no values.
-func (p Principal) HasTextlessClaim(i int) bool {
-	return i >= 0 && i < len(p.claimValues) && p.claimValues[i] == textlessClaim
+func (p *Principal) HasTextlessClaim(i int) bool { return p.claimValue(i) == textlessClaim }
+
+// claimValue returns an element of [identity.claimValues], or "" if there is none with this index.
+func (p *Principal) claimValue(i int) string {
+	return record(p.record.field(claimValuesField)).field(i)
+}
+
+// tokenID returns the claim jti, or "".
+func (p *Principal) tokenID() string { return p.record.field(tokenIDField) }
+
+// issuedAt returns the claim iat, or the start of 1970.
+func (p *Principal) issuedAt() time.Time {
+	milliseconds, _ := binary.Varint([]byte(p.record.field(issuedAtField)))
+	return time.UnixMilli(milliseconds)
 }
 
 // textlessClaim stands for such a value. No claim has this text, because it is not valid in a header.
 const textlessClaim = "\x00"
 
 // Claims returns a copy of all claims, or nil without [Options.KeepsAllClaims]. Numbers are [json.Number].
-func (p Principal) Claims() (claims map[string]any) {
-	decoder := json.NewDecoder(strings.NewReader(p.allClaims))
+func (p *Principal) Claims() (claims map[string]any) {
+	decoder := json.NewDecoder(strings.NewReader(p.record.field(allClaimsField)))
 	decoder.UseNumber()
 	_ = decoder.Decode(&claims) // fails only if the claims were not kept
 	return claims
@@ -92,45 +130,51 @@ func sortedForwardedClaims(claims map[string]string) []forwardedClaim {
 	return list
 }
 
-// principalOf creates a Principal from verified claims. settings says which claim names the user and which claims are
+// headerNamesOf returns the names of the headers for these claims.
+func headerNamesOf(claims []forwardedClaim) record {
+	var names []byte
+	for _, f := range claims {
+		names = appendField(names, f.header)
+	}
+	return record(names)
+}
+
+// identityOf creates an identity from verified claims. settings says which claim names the user and which claims are
 // forwarded. issuerName is the name by which routes can require the issuer.
-func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerName string) (Principal, error) {
+func (v *Verifier) identityOf(claims map[string]any, settings *issuer, issuerName string) (identity, error) {
 	user, err := claimText(findClaim(claims, settings.userClaim))
 	if err != nil {
-		return Principal{}, fmt.Errorf("%w: claim %q %w", ErrInvalid, settings.userClaim, err)
+		return identity{}, fmt.Errorf("%w: claim %q %w", ErrInvalid, settings.userClaim, err)
 	}
 	if user == "" {
-		return Principal{}, fmt.Errorf("%w: claim %q is missing or names no user", ErrInvalid, settings.userClaim)
+		return identity{}, fmt.Errorf("%w: claim %q is missing or names no user", ErrInvalid, settings.userClaim)
 	}
 
-	p := Principal{User: user, Issuer: issuerName}
+	id := identity{user: user, issuer: issuerName, headerNames: settings.headerNames}
 	for _, name := range v.claimNames {
 		claim := findClaim(claims, name)
 		text := forwardedText(claim)
 		if text == "" && claim != nil && claim != "" {
 			text = textlessClaim
 		}
-		p.claimValues = append(p.claimValues, text)
+		id.claimValues = append(id.claimValues, text)
 	}
 	for _, r := range v.requirements {
-		p.requirementsMet = append(p.requirementsMet, r.isMetBy(claims, issuerName))
+		id.requirementsMet = append(id.requirementsMet, r.isMetBy(claims, issuerName))
 	}
 
 	for _, f := range settings.forwardedClaims {
-		if value := forwardedText(findClaim(claims, f.claim)); value != "" {
-			p.Headers = append(p.Headers, Header{Name: f.header, Value: value})
-		}
+		id.headerValues = append(id.headerValues, forwardedText(findClaim(claims, f.claim)))
 	}
-	return p, nil
+	return id, nil
 }
 
-// keepClaims stores the claims in a principal, for [Principal.ClaimSet] and [Principal.Claims].
-func (v *Verifier) keepClaims(p *Principal, claims map[string]any, set claimset.Set) {
-	p.claimSet = set
+// keepClaims stores the claims in an identity, for [Principal.ClaimSet] and [Principal.Claims].
+func (v *Verifier) keepClaims(id *identity, claims map[string]any, set claimset.Set) {
+	id.claimSet = set
 
 	if v.keepsClaims {
-		encoded, _ := json.Marshal(claims) // cannot fail: the claims came from JSON, or are strings
-		p.allClaims = string(encoded)
+		id.allClaims, _ = json.Marshal(claims) // cannot fail: the claims came from JSON, or are strings
 	}
 }
 
@@ -241,26 +285,29 @@ func numberText(number json.Number) string {
 // Identify returns the principal for a user that another service has authenticated. The claims are treated as if the
 // first entry of jwt had issued them. It fails if the user has the prefix of API keys or client certificates.
 func (v *Verifier) Identify(user string, claims map[string]string) (Principal, error) {
-	p, all, err := v.identify(user, claims)
+	id, all, err := v.identify(user, claims)
 	if err != nil {
 		return Principal{}, err
 	}
 
-	v.keepClaims(&p, all, v.ClaimSetOfUser(user, claims))
-	return p, nil
+	v.keepClaims(&id, all, v.ClaimSetOfUser(user, claims))
+	return id.principal(), nil
 }
 
 // IdentifyAfterMiddleware is like [Verifier.Identify], but the result has neither [Principal.Claims] nor a
 // [Principal.ClaimSet]. It runs for each request, when the middleware has finished and the blocks have been checked.
 func (v *Verifier) IdentifyAfterMiddleware(user string, claims map[string]string) (Principal, error) {
-	p, _, err := v.identify(user, claims)
-	return p, err
+	id, _, err := v.identify(user, claims)
+	if err != nil {
+		return Principal{}, err
+	}
+	return id.principal(), nil
 }
 
 // identify also returns the claims that a token for the user would have.
-func (v *Verifier) identify(user string, claims map[string]string) (Principal, map[string]any, error) {
+func (v *Verifier) identify(user string, claims map[string]string) (identity, map[string]any, error) {
 	if isReservedUser(user) {
-		return Principal{}, nil, errReservedUser
+		return identity{}, nil, errReservedUser
 	}
 
 	settings := v.issuers[0]
@@ -272,8 +319,8 @@ func (v *Verifier) identify(user string, claims map[string]string) (Principal, m
 
 	const noIssuer = ""
 
-	p, err := v.principalOf(all, settings, noIssuer)
-	return p, all, err
+	id, err := v.identityOf(all, settings, noIssuer)
+	return id, all, err
 }
 
 // HeaderProblem returns why a header cannot carry a claim, or "".

@@ -2,6 +2,7 @@ package auth
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 
@@ -38,17 +39,16 @@ func TestForwardedClaimsBecomeHeaders(t *testing.T) {
 	}
 
 	// A claim that is missing, or is or contains an object, gets no header.
-	want := Principal{
-		User: "9007199254740993",
-		Headers: []Header{
-			{"X-Roles", "a,2,true"},
-			{"X-User-ID", "9007199254740993"},
-			{"X-VIP", "false"},
-		},
+	want := []Header{
+		{"X-Roles", "a,2,true"},
+		{"X-User-ID", "9007199254740993"},
+		{"X-VIP", "false"},
 	}
-	got.claimSet = "" // see TestClaimSetOfAToken
-	if diff := cmp.Diff(want, got, cmp.AllowUnexported(Principal{})); diff != "" {
-		t.Errorf("the principal differs (-want +got):\n%s", diff)
+	if diff := cmp.Diff(want, slices.Collect(got.Headers())); diff != "" {
+		t.Errorf("the headers differ (-want +got):\n%s", diff)
+	}
+	if got.User != "9007199254740993" || got.Issuer != "" {
+		t.Errorf("got the user %q of the issuer %q, want 9007199254740993 of none", got.User, got.Issuer)
 	}
 }
 
@@ -93,7 +93,7 @@ func TestPrincipalKeepsClaims(t *testing.T) {
 	}
 
 	// A request without a user has no claims, and no index panics.
-	if got := (Principal{}).Claim(0) + (Principal{}).Claim(-1); got != "" {
+	if got := new(Principal).Claim(0) + new(Principal).Claim(-1); got != "" {
 		t.Errorf("got claim %q of no user", got)
 	}
 }
@@ -182,7 +182,7 @@ func TestForwardedClaimsThatNoHeaderCanContain(t *testing.T) {
 			t.Helper()
 			token := signHS256(t, validClaims(clock, jwt.MapClaims{"roles": roles}))
 			principal, err := verify(newTestVerifier(t, c, clock), token)
-			if diff := cmp.Diff(want, principal.Headers); err != nil || diff != "" {
+			if diff := cmp.Diff(want, slices.Collect(principal.Headers())); err != nil || diff != "" {
 				t.Errorf("%q: got %v, %s", roles, err, diff)
 			}
 		})
@@ -201,4 +201,58 @@ func TestForwardedClaimsThatNoHeaderCanContain(t *testing.T) {
 	f("admin\n")
 	f("admin\t")
 	f("admin ")
+}
+
+// A length of more than 127 bytes takes several bytes in a record, and must not shift the fields behind it.
+func TestPrincipalKeepsLongValues(t *testing.T) {
+	t.Parallel()
+	for _, length := range []int{1, 127, 128, 20_000} {
+		long := strings.Repeat("x", length)
+		id := identity{
+			user:            "u" + long,
+			headerNames:     headerNamesOf([]forwardedClaim{{header: "X-A"}, {header: "X-B"}, {header: "X-C"}}),
+			headerValues:    []string{long, "", "u" + long},
+			claimValues:     []string{long, "pro"},
+			requirementsMet: []bool{false, true},
+			tokenID:         "t" + long,
+			issuedAt:        1_800_000_000_123,
+		}
+
+		p := id.principal()
+
+		wantHeaders := []Header{{"X-A", long}, {"X-C", id.user}}
+		if p.User != id.user || p.tokenID() != id.tokenID || !slices.Equal(slices.Collect(p.Headers()), wantHeaders) {
+			t.Errorf("%d bytes: the user, the token ID or the headers have changed", length)
+		}
+		if p.Claim(0) != long || p.Claim(1) != "pro" || p.Meets(1) || !p.Meets(2) || p.Meets(3) {
+			t.Errorf("%d bytes: the claims or the requirements have changed", length)
+		}
+		if got := toUnixMilli(p.issuedAt()); got != id.issuedAt {
+			t.Errorf("%d bytes: got the iat %d, want %d", length, got, id.issuedAt)
+		}
+	}
+}
+
+// Each request reads these, so they must not allocate although the principal is packed.
+func TestReadingAPrincipalDoesNotAllocate(t *testing.T) {
+	clock := newClock()
+	p, err := verify(newTestVerifier(t, testConfig(), clock), signHS256(t, validClaims(clock, keycloakClaims(1))))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	values := 0
+	allocations := testing.AllocsPerRun(10, func() {
+		for range p.Headers() {
+			values++
+		}
+		for range p.ClaimSet().All() {
+			values++
+		}
+		p.issuedAt()
+	})
+
+	if allocations > 0 || values == 0 {
+		t.Errorf("got %g allocations for %d values, want none for some", allocations, values)
+	}
 }

@@ -25,15 +25,15 @@ func (t *refreshToken) size() int {
 	return int(unsafe.Sizeof(*t)) + len(t.rejection.Error()) + len(t.isRequiredBy)
 }
 
-// markRefreshToken records in p whether its JWT is a refresh token. The principal is cached for all routes, so the
+// markRefreshToken records in id whether its JWT is a refresh token. The principal is cached for all routes, so the
 // result covers all requirements. header can be nil.
-func (v *Verifier) markRefreshToken(p *Principal, header, claims map[string]any) {
+func (v *Verifier) markRefreshToken(id *identity, header, claims map[string]any) {
 	// A route cannot require a field of the header. So a mark there counts as the claim typ.
 	if isRefreshMark("typ", header["typ"]) && !isRefreshMark("typ", claims["typ"]) {
 		claims = maps.Clone(claims)
 		claims["typ"] = header["typ"]
 		for i, r := range v.requirements {
-			p.requirementsMet[i] = r.isMetBy(claims, p.Issuer)
+			id.requirementsMet[i] = r.isMetBy(claims, id.issuer)
 		}
 	}
 
@@ -49,14 +49,14 @@ func (v *Verifier) markRefreshToken(p *Principal, header, claims map[string]any)
 
 	name := slices.Min(marks) // the same on all nodes
 	value, _ := scalarText(claims[name])
-	p.refresh = &refreshToken{
+	id.refresh = &refreshToken{
 		rejection: fmt.Errorf("%w: the JWT is a refresh token; a route accepts it only with "+
 			"require: {claims: {%s: %s}}", ErrInvalid, name, value),
 	}
 
 	for _, r := range v.requirements {
 		isRequired := slices.ContainsFunc(marks, func(mark string) bool { return r.names(mark, claims[mark]) })
-		p.refresh.isRequiredBy = append(p.refresh.isRequiredBy, isRequired)
+		id.refresh.isRequiredBy = append(id.refresh.isRequiredBy, isRequired)
 	}
 }
 

@@ -189,12 +189,14 @@ func (v *Verifier) authenticate(kind credentialKind, secret []byte) (Principal, 
 
 // isRevoked reports whether a token is revoked. An operator can know its user by two names, see [PrintableName].
 func (v *Verifier) isRevoked(p *Principal) bool {
-	if v.revocations.IsRevoked(p.User, p.tokenID, p.issuedAt.time()) {
+	tokenID := p.tokenID()
+	issuedAt := p.issuedAt()
+	if v.revocations.IsRevoked(p.User, tokenID, issuedAt) {
 		return true
 	}
 
 	printable := PrintableName(p.User)
-	return printable != p.User && v.revocations.IsRevoked(printable, p.tokenID, p.issuedAt.time())
+	return printable != p.User && v.revocations.IsRevoked(printable, tokenID, issuedAt)
 }
 
 // verifyToken returns the principal of a token, from the cache if possible.
@@ -238,7 +240,7 @@ func (v *Verifier) verify(token string, version cacheVersion) (Principal, error)
 	// Cache the expired token, so that a client that keeps sending it costs no more signature checks.
 	if errors.Is(err, jwt.ErrTokenExpired) {
 		_, until := issuer.validity(claims)
-		v.cache.put(tokenKey([]byte(token)), cacheEntry{version: version, validUntil: toUnixMilli(until)})
+		v.cache.put(tokenKey([]byte(token)), cacheResult{version: version, validUntil: toUnixMilli(until)})
 		return Principal{}, errExpired
 	}
 	if err != nil {
@@ -253,14 +255,16 @@ func (v *Verifier) verify(token string, version cacheVersion) (Principal, error)
 		return Principal{}, fmt.Errorf("%w: claims are not a valid JSON object in UTF-8", ErrInvalid)
 	}
 
-	p, err := v.principalOfToken(parsed.Header, claims, issuer)
+	id, err := v.identityOfToken(parsed.Header, claims, issuer)
 	if err != nil {
 		return Principal{}, err
 	}
+	id.sample = issuer.sampler.sampleFor(id.claimSet)
+	p := id.principal()
 
 	from, until := issuer.validity(claims)
 	v.cache.evictExpired(v.now())
-	v.cache.put(tokenKey([]byte(token)), cacheEntry{
+	v.cache.put(tokenKey([]byte(token)), cacheResult{
 		principal:  p,
 		version:    version,
 		validFrom:  toUnixMilli(from),
@@ -269,11 +273,11 @@ func (v *Verifier) verify(token string, version cacheVersion) (Principal, error)
 	return p, nil
 }
 
-// principalOfToken creates a Principal from the header and the claims of a verified token.
+// identityOfToken creates an identity from the header and the claims of a verified token.
 //
 // As in Kubernetes, the issuer's prefix is prepended to the user. It is also prepended to sub, which upstreams receive
 // in X-User-ID by default, and to any other claim that is forwarded in that header.
-func (v *Verifier) principalOfToken(header, claims map[string]any, from *issuer) (Principal, error) {
+func (v *Verifier) identityOfToken(header, claims map[string]any, from *issuer) (identity, error) {
 	userClaims := []string{from.userClaim, "sub"}
 	for _, f := range from.forwardedClaims {
 		if strings.EqualFold(f.header, defaultUserHeader) {
@@ -293,27 +297,27 @@ func (v *Verifier) principalOfToken(header, claims map[string]any, from *issuer)
 		}
 		switch {
 		case isReservedUser(user):
-			return Principal{}, errReservedUser
+			return identity{}, errReservedUser
 		case slices.ContainsFunc(v.issuers, hasLongerPrefix):
-			return Principal{}, fmt.Errorf("%w: the user has the user_prefix of another entry of jwt", ErrInvalid)
+			return identity{}, fmt.Errorf("%w: the user has the user_prefix of another entry of jwt", ErrInvalid)
 		case name != "" && from.userPrefix != "":
 			claims[claim] = user // also works for a nested claim, because findClaim prefers the exact name
 		}
 	}
 
-	p, err := v.principalOf(claims, from, from.name)
+	id, err := v.identityOf(claims, from, from.name)
 	if err != nil {
-		return Principal{}, err
+		return identity{}, err
 	}
 
-	v.keepClaims(&p, claims, claimSetOf(claims))
-	v.markRefreshToken(&p, header, claims)
+	v.keepClaims(&id, claims, claimSetOf(claims))
+	v.markRefreshToken(&id, header, claims)
 
-	p.tokenID, _ = scalarText(claims["jti"]) // some issuers write a number
+	id.tokenID, _ = scalarText(claims["jti"]) // some issuers write a number
 	if issued, err := (datedClaims{claims}).GetIssuedAt(); err == nil && issued != nil {
-		p.issuedAt = toUnixMilli(issued.Time)
+		id.issuedAt = toUnixMilli(issued.Time)
 	}
-	return p, nil
+	return id, nil
 }
 
 // isCleanJSON reports whether the token's claims are free of two flaws that the JWT library accepts: text after the

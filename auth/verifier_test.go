@@ -299,7 +299,7 @@ func TestVerifyCopiesItsInput(t *testing.T) {
 
 	clear(buffer) // like a server that reuses the buffer of a request
 
-	if principal.User != "alice" || principal.Headers[0].Value != "alice" {
+	if principal.User != "alice" || slices.Collect(principal.Headers())[0].Value != "alice" {
 		t.Errorf("the principal changed with the buffer: %+v", principal)
 	}
 

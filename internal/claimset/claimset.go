@@ -7,20 +7,27 @@
 // A hash is the first 64 bits of SHA-256. With 100,000 blocks, one in 10^13 callers with 20 values is blocked by
 // mistake. A weaker hash would let customers choose a name that collides with another's, and get both blocked. Hashes
 // are never stored or sent.
+//
+// Most claims are the same for the users of an issuer, such as the audience, the scopes and the roles. So a set that is
+// kept for long can be packed against a [Sample], and then needs only a bit for each claim that it shares with it.
 package claimset
 
 import (
 	"crypto/sha256"
 	"encoding/binary"
 	"iter"
+	"math/bits"
 	"slices"
-	"strings"
 )
 
 // MaxBytes is the size of the longest name, and of the longest value, that a [Set] can hold.
 const MaxBytes = 512
 
-const hashBytes = 8
+const (
+	hashBytes = 8
+	// maxSample is how many claims a [Sample] has at most. A word of the size of a hash has a bit for each.
+	maxSample = 8 * hashBytes
+)
 
 // Hash identifies the name of a claim together with one value.
 type Hash uint64
@@ -42,18 +49,77 @@ func HashOf(name, value string) Hash {
 func IsTimestamp(name string) bool { return name == "exp" || name == "iat" || name == "nbf" }
 
 // Set is an immutable set of hashes. The zero value is empty. It shares no memory with the claims.
-type Set string
+type Set struct {
+	// words are the hashes. With a sample, the first word is a bitmap of the sample's hashes that are in the
+	// set, and only the other hashes follow.
+	words  string
+	sample Sample
+}
+
+// Sample holds the claims of one caller, in the hope that others share many of them. The zero value has none.
+type Sample struct{ hashes string }
+
+// wordAt returns the i-th number in a string of 64-bit numbers.
+func wordAt(words string, i int) uint64 {
+	return binary.LittleEndian.Uint64([]byte(words[i*hashBytes:][:hashBytes]))
+}
 
 // All iterates over the hashes.
 func (s Set) All() iter.Seq[Hash] {
 	return func(yield func(Hash) bool) {
-		for i := range len(s) / hashBytes {
-			if !yield(Hash(binary.LittleEndian.Uint64([]byte(s[i*hashBytes:][:hashBytes])))) {
+		first := 0
+		if s.sample != (Sample{}) {
+			first = 1
+			for shared := wordAt(s.words, 0); shared != 0; shared &= shared - 1 {
+				if !yield(Hash(wordAt(s.sample.hashes, bits.TrailingZeros64(shared)))) {
+					return
+				}
+			}
+		}
+
+		for i := first; i < len(s.words)/hashBytes; i++ {
+			if !yield(Hash(wordAt(s.words, i))) {
 				return
 			}
 		}
 	}
 }
+
+// Sample returns the set as a sample. It leaves out claims if there are very many.
+func (s Set) Sample() Sample {
+	hashes := s.Pack(Sample{})
+	return Sample{hashes: string(hashes[:min(len(hashes), maxSample*hashBytes)])}
+}
+
+// Pack returns what [Unpack] needs besides the sample to restore the set.
+func (s Set) Pack(sample Sample) []byte {
+	words := make([]byte, 0, hashBytes+len(s.words))
+	if sample != (Sample{}) {
+		words = words[:hashBytes]
+	}
+
+	for hash := range s.All() {
+		if i := sample.indexOf(hash); i >= 0 {
+			words[i/8] |= 1 << (i % 8)
+		} else {
+			words = binary.LittleEndian.AppendUint64(words, uint64(hash))
+		}
+	}
+	return words
+}
+
+// indexOf returns the position of a hash in the sample, or -1.
+func (s Sample) indexOf(hash Hash) int {
+	for i := range len(s.hashes) / hashBytes {
+		if Hash(wordAt(s.hashes, i)) == hash {
+			return i
+		}
+	}
+	return -1
+}
+
+// Unpack returns the set that [Set.Pack] has packed against this sample. It does not allocate.
+func Unpack(packed string, sample Sample) Set { return Set{words: packed, sample: sample} }
 
 // Builder collects the claims of a [Set]. The zero value is ready to use.
 type Builder struct{ hashes []Hash }
@@ -76,11 +142,10 @@ func (b *Builder) Set() Set {
 	slices.Sort(b.hashes)
 	b.hashes = slices.Compact(b.hashes)
 
-	var set strings.Builder
-	set.Grow(len(b.hashes) * hashBytes)
+	var buffer [maxSample * hashBytes]byte // keeps usual sets off the heap until they are copied
+	words := buffer[:0]
 	for _, hash := range b.hashes {
-		var buffer [hashBytes]byte
-		set.Write(binary.LittleEndian.AppendUint64(buffer[:0], uint64(hash)))
+		words = binary.LittleEndian.AppendUint64(words, uint64(hash))
 	}
-	return Set(set.String())
+	return Set{words: string(words)}
 }

@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/valyala/fasthttp"
@@ -40,7 +41,7 @@ func (req *request) askAuthService() (rejected bool, err error) {
 		Method:   req.Method,
 		URI:      req.Path + req.Query,
 		Client:   req.proxyClient(),
-		Identity: req.principal.Headers,
+		Identity: slices.Collect(req.principal.Headers()),
 		Remove:   req.credentials.HeadersToHideFromService(req.route, &req.principal),
 		Verifier: req.snapshot.Verifier,
 		OnStart: func(exchange *proxy.Exchange) error {

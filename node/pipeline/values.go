@@ -34,7 +34,7 @@ func (req *request) Value(name reqvalue.Name) string {
 			return h.Value
 		}
 	}
-	for _, h := range req.principal.Headers {
+	for h := range req.principal.Headers() {
 		if header.Same(h.Name, name.Field) {
 			return h.Value
 		}

@@ -30,7 +30,7 @@ func (req *Request) writeHeader(h *fasthttp.RequestHeader) {
 
 	req.Client.Set(h)
 	h.Set("X-Request-Id", req.ID)
-	for _, field := range req.Principal.Headers {
+	for field := range req.Principal.Headers() {
 		h.Set(field.Name, field.Value)
 	}
 }
