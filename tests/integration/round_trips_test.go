@@ -58,8 +58,8 @@ func TestRateAndQuotaTakeOneRoundTrip(t *testing.T) {
 				getAs(t, nodes[i/3], "ann", noPlan).CheckStatus(t, "ann's request", wantStatus)
 
 				commands := takeCommandsAbout(t, redis, "ann")
-				scripts := slices.DeleteFunc(slices.Clone(commands), func(name string) bool { return name != "evalsha" })
-				if len(scripts) != 1 {
+				isOther := func(name string) bool { return name != "evalsha" }
+				if scripts := slices.DeleteFunc(slices.Clone(commands), isOther); len(scripts) != 1 {
 					t.Errorf("request %d has cost the commands %q, want one script", i+1, commands)
 				}
 				if isBilled := slices.Contains(commands, "zadd"); isBilled != (wantStatus == http.StatusOK) {

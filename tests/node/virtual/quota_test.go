@@ -2,7 +2,6 @@ package virtual
 
 import (
 	"io"
-	"math"
 	"net/http"
 	"strconv"
 	"sync"
@@ -224,7 +223,7 @@ routes:
 		informed.get("/a", "X-Team", "ann")
 		time.Sleep(2 * time.Second) // longer than the second for which a node trusts that a quota is used up
 
-		// Both nodes reject her at once. Each is asked twice: the second time, it must reserve nothing.
+		// Both nodes reject her at once. Each is asked twice: the second time, both know of the quota.
 		for _, node := range []*gateway{informed, uninformed, informed, uninformed} {
 			if got := node.get("/a", "X-Team", "ann"); got != http.StatusTooManyRequests {
 				b.Errorf("Ann got status %d, want 429", got)
@@ -235,11 +234,9 @@ routes:
 			b.Errorf("Ann has waited for %s, want no wait", waited)
 		}
 
-		// Only the node that did not know has reserved a token, only once, and has refunded it. Redis counts refunds
-		// in seconds, and a token takes 60.
-		refunded, _ := redis.Get("rate:test:{name%3Ashared:}:refunded")
-		if seconds, _ := strconv.ParseFloat(refunded, 64); math.Round(seconds) != 60 {
-			b.Errorf("the rate has refunds of %q seconds, want one token of 60", refunded)
+		// The node that did not know has asked for both limits in one script, so there was nothing to refund.
+		if refunded, _ := redis.Get("rate:test:{name%3Ashared:}:refunded"); refunded != "" {
+			b.Errorf("the rate has refunds of %q seconds, want none", refunded)
 		}
 
 		// So Bob gets the very next token.
