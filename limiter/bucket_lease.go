@@ -130,7 +130,7 @@ func (d *demand) add(n tokens, now instant) {
 	const maxHalvings = 64
 
 	period := uint32(now / instant(busyTime))
-	if isFirstRequest := d.current == 0; isFirstRequest {
+	if isFirstRequest := *d == (demand{}); isFirstRequest {
 		d.period = period
 	}
 
