@@ -16,8 +16,8 @@ import (
 
 // A node logs its memory budget, as a warning if that exceeds the memory limit. It lowers the defaults to fit: one
 // request for each 256 KiB of the limit, an eighth for bodies, and an eighth for the cache. Written values stay. The
-// budget is 98 MiB for any node, plus the bodies, the caches that routes use, and 100 KiB for each request. So with 64
-// MiB for bodies and no cache, 512 MiB have room for 3,584 requests.
+// budget is 82 MiB for any node, plus the bodies, the caches that routes use, and 100 KiB for each request. So with 64
+// MiB for bodies and no cache, 512 MiB have room for 3,747 requests.
 func TestMemoryBudgetFollowsTheMemoryLimit(t *testing.T) {
 	t.Parallel()
 	const MiB = 1 << 20
@@ -78,7 +78,7 @@ func TestMemoryBudgetFollowsTheMemoryLimit(t *testing.T) {
 			wantBudget: budget{inFlight: 2048, bufferedMiB: 512, cacheMiB: 64},
 		},
 		{
-			// 98 + 64 + 256 MiB, and 200 MiB for 2,048 requests, are more than 512.
+			// 82 + 64 + 256 MiB, and 200 MiB for 2,048 requests, are more than 512.
 			name:       "too large a cache",
 			server:     []string{"max_cache_bytes: 268435456"},
 			route:      cachedRoute,
@@ -115,7 +115,7 @@ func TestMemoryBudgetFollowsTheMemoryLimit(t *testing.T) {
 			wantBudget: budget{inFlight: 3300, bufferedMiB: 64, cacheMiB: 64},
 		},
 
-		// The cached answers of forward_auth add 16 MiB. 3,550 requests leave less than that.
+		// The cached answers of forward_auth add 16 MiB. 3,700 requests leave less than that.
 		{
 			name: "defaults leave room for all three caches",
 			route: `{path: /a, upstream: "http://127.0.0.1:1", cache: {ttl_s: 1}, auth_required: true,
@@ -125,18 +125,18 @@ func TestMemoryBudgetFollowsTheMemoryLimit(t *testing.T) {
 		},
 		{
 			name:       "just enough room without cached answers",
-			server:     []string{"max_in_flight: 3550"},
+			server:     []string{"max_in_flight: 3700"},
 			route:      plainRoute,
 			wantLevel:  "info",
-			wantBudget: budget{inFlight: 3550, bufferedMiB: 64, cacheMiB: 64},
+			wantBudget: budget{inFlight: 3700, bufferedMiB: 64, cacheMiB: 64},
 		},
 		{
 			name:   "no room for the answers of forward_auth",
-			server: []string{"max_in_flight: 3550"},
+			server: []string{"max_in_flight: 3700"},
 			route: `{path: /a, upstream: "http://127.0.0.1:1",
                      forward_auth: {url: "http://127.0.0.1:1", ttl_s: 1}}`,
 			wantLevel:  "warn",
-			wantBudget: budget{inFlight: 3550, bufferedMiB: 64, cacheMiB: 64},
+			wantBudget: budget{inFlight: 3700, bufferedMiB: 64, cacheMiB: 64},
 		},
 	}
 	for _, test := range tests {
