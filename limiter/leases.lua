@@ -159,6 +159,6 @@ local function store_lease(bucket, newly_leased)
   -- The record is often unchanged, because a node leases as many tokens as before.
   if record ~= leases.record then
     local ttl = ceil(period_seconds + bucket.idle_timeout + leases.leased + leases.old_leased)
-    redis.call("SET", bucket.lease_key, record, "EX", ttl)
+    redis.call("SET", bucket.lease_key, record, "EX", integer(ttl))
   end
 end

@@ -25,6 +25,11 @@ local function read_field(history, field)
   return history.changes[field] or tonumber(redis.call("HGET", history.key, field) or "")
 end
 
+-- Formats the number for a field. Unlike integer, it cannot fail for what another program has stored there.
+local function format_field(number)
+  return string.format("%.0f", number)
+end
+
 -- Adds tokens to a row, or to the row for other values if its day is full. Returns the row that has changed.
 --
 -- A row stays even if it is refunded. So a day that is full stays full, and a refund finds the row of its charge.
@@ -51,7 +56,7 @@ end
 -- Looks at some fields, and deletes them if their day is before keep_from. It runs for each new row, so old rows are
 -- deleted much faster than new ones are added.
 local function delete_old_rows(history, keep_from)
-  local cursor = integer(read_field(history, "cursor") or 0)
+  local cursor = format_field(read_field(history, "cursor") or 0)
   local page = redis.pcall("HSCAN", history.key, cursor, "COUNT", 32)
   if page.err then
     return
@@ -78,7 +83,7 @@ local function store_history(history, ttl, keep_from)
   local values = {}
   for field, number in pairs(history.changes) do
     values[#values + 1] = field
-    values[#values + 1] = integer(number)
+    values[#values + 1] = format_field(number)
   end
 
   local values_per_call = 1000 -- Lua limits the arguments of a call
