@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"testing"
 	"time"
@@ -106,6 +107,25 @@ func validClaims(clock *testutil.Clock, change jwt.MapClaims) jwt.MapClaims {
 		claims[name] = value
 	}
 	return claims
+}
+
+// keycloakClaims returns the claims that Keycloak puts into an access token by default, besides [validClaims].
+func keycloakClaims(user int) jwt.MapClaims {
+	roles := func(names ...string) map[string]any { return map[string]any{"roles": names} }
+
+	return jwt.MapClaims{
+		"sub":             fmt.Sprintf("%08d-1111-2222-3333-444444444444", user),
+		"jti":             fmt.Sprintf("%08d-5555-2222-3333-444444444444", user),
+		"sid":             fmt.Sprintf("%08d-6666-2222-3333-444444444444", user),
+		"azp":             "web",
+		"typ":             "Bearer",
+		"scope":           "openid profile email",
+		"name":            fmt.Sprint("Customer ", user),
+		"email":           fmt.Sprintf("customer%d@a.example", user),
+		"email_verified":  true,
+		"realm_access":    roles("offline_access", "customer", "default-roles-shop"),
+		"resource_access": map[string]any{"account": roles("manage-account", "view-profile")},
+	}
 }
 
 // newStore returns the key store of a single node.

@@ -1,3 +1,5 @@
+//go:build !race
+
 package auth
 
 import (
@@ -9,25 +11,6 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
-
-// keycloakClaims returns the claims that Keycloak puts into an access token by default, besides [validClaims].
-func keycloakClaims(user int) jwt.MapClaims {
-	roles := func(names ...string) map[string]any { return map[string]any{"roles": names} }
-
-	return jwt.MapClaims{
-		"sub":             fmt.Sprintf("%08d-1111-2222-3333-444444444444", user),
-		"jti":             fmt.Sprintf("%08d-5555-2222-3333-444444444444", user),
-		"sid":             fmt.Sprintf("%08d-6666-2222-3333-444444444444", user),
-		"azp":             "web",
-		"typ":             "Bearer",
-		"scope":           "openid profile email",
-		"name":            fmt.Sprint("Customer ", user),
-		"email":           fmt.Sprintf("customer%d@a.example", user),
-		"email_verified":  true,
-		"realm_access":    roles("offline_access", "customer", "default-roles-shop"),
-		"resource_access": map[string]any{"account": roles("manage-account", "view-profile")},
-	}
-}
 
 // A node caches a token for each active user, so these bytes decide how many users it can serve. The test is not
 // parallel, because it measures the heap of the whole process.

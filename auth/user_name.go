@@ -22,8 +22,7 @@ const (
 // has unprintable characters, or would be refused as a pasted JWT. Such a name is replaced by its start and its hash.
 // Otherwise, users who choose their own names could avoid being blocked. An imitation is hashed too.
 func PrintableName(user string) string {
-	isPrintable := !strings.ContainsFunc(user, printable.IsUnprintable)
-	if len(user) <= MaxNameBytes && isPrintable && !IsJWT(user) && !IsImitation(user) {
+	if len(user) <= MaxNameBytes && isPrintable(user) && !IsJWT(user) && !IsImitation(user) {
 		return user
 	}
 
@@ -35,6 +34,16 @@ func PrintableName(user string) string {
 	}
 	start := strings.Map(toPrintable, user[:min(len(user), keptNameBytes)])
 	return start + ellipsis + secret.Hash(user)
+}
+
+// isPrintable reports whether a name has no unprintable character. It runs several times for each request, so it
+// skips plain ASCII without decoding it.
+func isPrintable(name string) bool {
+	plain := 0
+	for plain < len(name) && ' ' <= name[plain] && name[plain] <= '~' {
+		plain++
+	}
+	return !strings.ContainsFunc(name[plain:], printable.IsUnprintable)
 }
 
 // IsImitation reports whether a name looks like the hashed [PrintableName] of another user. A block of that name would

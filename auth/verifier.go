@@ -189,6 +189,10 @@ func (v *Verifier) authenticate(kind credentialKind, secret []byte) (Principal, 
 
 // isRevoked reports whether a token is revoked. An operator can know its user by two names, see [PrintableName].
 func (v *Verifier) isRevoked(p *Principal) bool {
+	if v.revocations.IsEmpty() {
+		return false
+	}
+
 	tokenID := p.tokenID()
 	issuedAt := p.issuedAt()
 	if v.revocations.IsRevoked(p.User, tokenID, issuedAt) {

@@ -304,10 +304,13 @@ func (l *List) All() []Revocation {
 	return all
 }
 
+// IsEmpty reports whether nothing is revoked. l can be nil.
+func (l *List) IsEmpty() bool { return l == nil || l.count.Load() == 0 }
+
 // IsRevoked reports whether a user's token is revoked. A token without iat counts as issued before every revocation.
 // l can be nil.
 func (l *List) IsRevoked(user, tokenID string, issuedAt time.Time) bool {
-	if l == nil || l.count.Load() == 0 {
+	if l.IsEmpty() {
 		return false
 	}
 
