@@ -1,6 +1,7 @@
 package limits
 
 import (
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -260,7 +261,7 @@ func (l *Limit) escapePart(part string) string {
 	if len(l.keys) == 1 || !strings.ContainsAny(part, ",%") {
 		return part
 	}
-	return strings.NewReplacer(",", "%2C", "%", "%25").Replace(part)
+	return strings.ReplaceAll(strings.ReplaceAll(part, "%", "%25"), ",", "%2C")
 }
 
 // shortenPart hashes a long header value in a key that has several parts. The limiter would otherwise hash the whole
@@ -331,5 +332,21 @@ func isSecret(name reqvalue.Name) bool {
 		(name.Kind != reqvalue.Claim && header.IsCredential(name.Field))
 }
 
-// ipKey returns the bucket key for the caller's address.
-func (r *Reservations) ipKey() string { return r.route.common.addresses.LimitKey(r.caller.IP) }
+// addressKey is the bucket key that a resolver has returned for an address.
+type addressKey struct {
+	resolver *clientip.Resolver
+	addr     netip.Addr
+	text     string
+}
+
+// ipKey returns the bucket key for the caller's address. Formatting it allocates, so the last one is kept for the other
+// limits, and for the next request, which in a flood usually has the same address.
+func (r *Reservations) ipKey() string {
+	resolver := r.route.common.addresses
+
+	last := &r.lastAddress
+	if last.text == "" || last.addr != r.caller.IP || last.resolver != resolver {
+		*last = addressKey{resolver: resolver, addr: r.caller.IP, text: resolver.LimitKey(r.caller.IP)}
+	}
+	return last.text
+}

@@ -1,8 +1,10 @@
 package limits
 
 import (
+	"net/netip"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
@@ -23,5 +25,37 @@ func TestCustomerIsKnownIfItCanInventBuckets(t *testing.T) {
 		if got := limit.CustomerOf(test.key); got != test.want {
 			t.Errorf("key_by %v, key %q: got the customer %q, want %q", test.keyBy, test.key, got, test.want)
 		}
+	}
+}
+
+// A Reservations serves one request after another, and must not count a client under the address of the last one, or
+// under the IPv6 prefix from before a reload.
+func TestEachRequestHasTheKeyOfItsOwnAddress(t *testing.T) {
+	t.Parallel()
+	routeWithPrefix := func(bits int) *Route {
+		addresses, err := clientip.NewResolver(nil, bits)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return &Route{common: &common{addresses: addresses}}
+	}
+	before := routeWithPrefix(64)
+	after := routeWithPrefix(48)
+
+	var r Reservations
+	for _, request := range []struct {
+		route         *Route
+		address, want string
+	}{
+		{before, "203.0.113.1", "203.0.113.1"},
+		{before, "203.0.113.2", "203.0.113.2"},
+		{before, "2001:db8:1:2::3", "2001:db8:1:2::/64"},
+		{after, "2001:db8:1:2::3", "2001:db8:1::/48"},
+	} {
+		r.Begin(nil, request.route, Caller{IP: netip.MustParseAddr(request.address)})
+		if got := r.ipKey(); got != request.want {
+			t.Errorf("%s: got the key %q, want %q", request.address, got, request.want)
+		}
+		r.Reset()
 	}
 }
