@@ -47,6 +47,7 @@ type Env struct {
 	tb       testing.TB
 	dir      string            // for all files
 	binaries map[string]string // path of each built package
+	wrapper  []string          // see WithWrapper
 }
 
 // Start starts the upstream and Redis.
@@ -107,6 +108,14 @@ func (e *Env) OnProxyCore(start func()) {
 func (e *Env) WithUpstream(addr string) *Env {
 	other := *e
 	other.Upstream = addr
+	return &other
+}
+
+// WithWrapper returns the same environment, in which a command such as env or valgrind starts each proxy. The command
+// must keep its process id.
+func (e *Env) WithWrapper(command ...string) *Env {
+	other := *e
+	other.wrapper = command
 	return &other
 }
 

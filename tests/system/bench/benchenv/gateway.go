@@ -4,9 +4,12 @@ package benchenv
 
 import (
 	"fmt"
+	"net/http"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
@@ -57,6 +60,46 @@ func (c *Cluster) Proxies() []*Proxy {
 
 func proxyOf(tb testing.TB, n *harness.Node) *Proxy {
 	return &Proxy{Process: n.Process, Addr: n.Addr, Node: n, tb: tb}
+}
+
+// WriteProfile writes a CPU profile of a gateway, and calls load again and again until the profile is complete. The
+// duration must be whole seconds, and less than 30.
+func (p *Proxy) WriteProfile(file string, duration time.Duration, load func()) {
+	p.tb.Helper()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		path := fmt.Sprintf("/debug/pprof/profile?seconds=%.0f", duration.Seconds())
+		response := p.Node.AdminRequest(http.MethodGet, path, "")
+		response.CheckStatus(p.tb, path, http.StatusOK)
+		if err := os.WriteFile(file, []byte(response.Body), 0o644); err != nil {
+			p.tb.Error(err)
+		}
+	}()
+
+	for {
+		select {
+		case <-done:
+			return
+		default:
+			load()
+		}
+	}
+}
+
+// AddAPIKey adds a key on a gateway's admin port, and returns its secret. claims is a JSON object.
+func AddAPIKey(tb testing.TB, adminAddr, adminToken, name, claims string) string {
+	tb.Helper()
+	body := fmt.Sprintf(`{"name": %q, "claims": %s}`, name, claims)
+	resp := harness.Request(tb, http.MethodPost, "http://"+adminAddr+"/keys", body,
+		"Authorization", "Bearer "+adminToken)
+	if resp.Status != http.StatusCreated {
+		tb.Fatalf("cannot add a key: status %d, %s", resp.Status, resp.Body)
+	}
+
+	var added struct{ Key string }
+	resp.JSON(tb, &added)
+	return added.Key
 }
 
 // TraceRatio is the share of the requests that [Env.EverythingOn] traces. There is no collector.

@@ -32,6 +32,15 @@ type Load struct {
 	Request func(i int) []byte
 }
 
+// InTurn returns a [Load.Request] that sends the requests one after the other, and then starts again.
+func InTurn(requests [][]byte) func(int) []byte {
+	sent := 0
+	return func(int) []byte {
+		sent++
+		return requests[sent%len(requests)]
+	}
+}
+
 // Latency is how long responses took, from the time when a request was due to the last byte of its
 // response. This includes the time that a request had to wait for a free connection.
 type Latency struct {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -45,7 +46,7 @@ func (e *Env) pin(core int, command ...string) *exec.Cmd {
 	if err != nil {
 		e.tb.Fatal(err)
 	}
-	cmd := exec.Command("taskset", append([]string{"-c", strconv.Itoa(core)}, command...)...)
+	cmd := exec.Command("taskset", slices.Concat([]string{"-c", strconv.Itoa(core)}, e.wrapper, command)...)
 	cmd.Dir = e.dir
 	cmd.Env = append(os.Environ(), "GOMAXPROCS=1", "HOME="+e.dir, "STATE_DIRECTORY="+e.tb.TempDir())
 	cmd.Stdout = log

@@ -144,10 +144,5 @@ func (e *experiment) requestsOf(customers int) func(int) []byte {
 			}
 		}
 	}
-
-	sent := 0
-	return func(int) []byte {
-		sent++
-		return requests[sent%len(requests)]
-	}
+	return benchenv.InTurn(requests)
 }

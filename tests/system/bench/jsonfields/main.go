@@ -77,10 +77,6 @@ routes:
   - {path: /head, rate_limit: [{key_by: [user, "header:X-Model"], rps: 100000}]}
 `
 
-const completion = `{"id":"chatcmpl-1","object":"chat.completion","model":"large-1","choices":[{"index":0,` +
-	`"message":{"role":"assistant","content":"The order has shipped."},"finish_reason":"stop"}],` +
-	`"usage":{"prompt_tokens":450,"completion_tokens":6,"total_tokens":456}}`
-
 // experiment is one run of the command.
 type experiment struct {
 	tb     testing.TB
@@ -118,7 +114,7 @@ func main() {
 func (e *experiment) measureRequests() {
 	small := e.startModel()
 	large := e.startModel()
-	body := chatBody(2 << 10)
+	body := benchenv.ChatRequest(2 << 10)
 
 	e.report.BeginTable("route, with a body of 2 KiB", results.AlignRight("by header, µs"),
 		results.AlignRight("by JSON, µs"), results.AlignRight("ratio"))
@@ -143,11 +139,7 @@ func (e *experiment) measureRequests() {
 		}
 
 		cost := compare(gateway, e.rounds, func(path string) int {
-			sent := 0
-			next := func(int) []byte {
-				sent++
-				return requests[path][sent%users]
-			}
+			next := benchenv.InTurn(requests[path])
 			return benchenv.Load{Addrs: []string{gateway.Addr}, Duration: turn, Request: next}.Run(e.tb).Requests
 		})
 		e.report.AddRow(scenario.name, cost.byHeader.format(1000), cost.byJSON.format(1000), cost.ratio.format(1))
@@ -165,7 +157,7 @@ func (e *experiment) measureBytes() {
 	upstream := harness.StartUpstream(e.tb)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
-		_, _ = io.WriteString(w, completion)
+		_, _ = io.WriteString(w, benchenv.ChatCompletion)
 	})
 	gateway := e.startGateway(harness.Config{Upstream: upstream.URL, Sections: largeBodyRoutes})
 	client := (*harness.Client)(testutil.Client)
@@ -179,7 +171,7 @@ func (e *experiment) measureBytes() {
 		results.AlignRight("by JSON, ns per byte"), results.AlignRight("by JSON, relative to 64 KiB"))
 	var smallest float64
 	for _, size := range []int{64 << 10, 256 << 10, 1 << 20, 4 << 20} {
-		body := chatBody(size)
+		body := benchenv.ChatRequest(size)
 
 		cost := compare(gateway, e.rounds/3, func(path string) int {
 			const bytesPerTurn = 16 << 20
@@ -204,7 +196,8 @@ func (e *experiment) measureBytes() {
 // startModel starts an nginx that responds with a chat completion, and returns its URL.
 func (e *experiment) startModel() string {
 	addr := e.env.Addr()
-	command := e.env.Nginx(addr, "location / { default_type application/json; return 200 '"+completion+"'; }")
+	location := "location / { default_type application/json; return 200 '" + benchenv.ChatCompletion + "'; }"
+	command := e.env.Nginx(addr, location)
 	harness.StartServer(e.tb, exec.Command(command[0], command[1:]...)).WaitForPort(e.tb, addr)
 	return "http://" + addr
 }
@@ -267,25 +260,4 @@ func compare(gateway *benchenv.Proxy, rounds int, send func(path string) int) (c
 		c.ratio = append(c.ratio, byJSON/byHeader)
 	}
 	return c
-}
-
-// chatBody returns a request of exactly size bytes, with a system prompt, a conversation and a tool. The model comes
-// after the messages, as openai-go writes it.
-func chatBody(size int) string {
-	const (
-		start = `{"messages":[{"role":"system","content":"You are the support assistant of an online shop. Be brief, ` +
-			`and look up an order before you say anything about it.\nNever promise a refund."},`
-		exchange = `{"role":"user","content":"I ordered the \"Café\" grinder on Monday, and the tracking page has ` +
-			`not changed since. Can you tell me where it is, and whether it will arrive before the weekend?"},` +
-			`{"role":"assistant","content":"I’m sorry about the wait. Parcels are usually scanned within two days.` +
-			`\n\n1. Open your confirmation email.\n2. Send me the order number, and I will ask the carrier."},`
-		question = `{"role":"user","content":"`
-		end      = `"}],"model":"large-1","temperature":0.7,"max_completion_tokens":512,"stream":false,` +
-			`"tools":[{"type":"function","function":{"name":"find_order","description":"Returns the status of an ` +
-			`order.","parameters":{"type":"object","properties":{"number":{"type":"string"}},"required":["number"]}}}]}`
-	)
-
-	room := size - len(start) - len(question) - len(end)
-	text := strings.Repeat("Where is it now? ", len(exchange))[:room%len(exchange)]
-	return start + strings.Repeat(exchange, room/len(exchange)) + question + text + end
 }

@@ -5,12 +5,10 @@ package main
 import (
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"strconv"
-	"strings"
 	"testing"
 	"time"
 
@@ -22,7 +20,7 @@ import (
 // measureCompression prints the CPU time per compressed response. Levels mean different things in different libraries,
 // so nginx gets the level whose output is closest in size to the gateway's output.
 func measureCompression(tb testing.TB, env *benchenv.Env) {
-	body := sampleJSON(1 << 20)
+	body := benchenv.SampleJSON(1 << 20)
 	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		size, _ := strconv.Atoi(r.FormValue("bytes"))
 		w.Header().Set("Content-Type", "application/json")
@@ -85,20 +83,6 @@ routes:
 			)
 		}
 	}
-}
-
-// sampleJSON returns the beginning of a list such as APIs send. It is the same in each run.
-func sampleJSON(size int) []byte {
-	random := rand.New(rand.NewPCG(1, 2))
-	words := strings.Fields("red green small large wooden steel chair table lamp shelf " +
-		"for the kitchen garden office with without")
-	word := func() string { return words[random.IntN(len(words))] }
-	b := []byte("[")
-	for id := 1; len(b) < size; id++ {
-		b = fmt.Appendf(b, `{"id":%d,"sku":"%08x","name":"%s %s %s","price":%.2f,"in_stock":%t,"tags":["%s","%s"]},`,
-			id, random.Uint32(), word(), word(), word(), 500*random.Float64(), random.IntN(2) == 0, word(), word())
-	}
-	return b
 }
 
 // compressedLoad is requests for a body of size bytes.

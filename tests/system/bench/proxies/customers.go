@@ -146,15 +146,8 @@ func (a *paidAPI) admin(method, path, body string) harness.Response {
 
 // addCustomer adds an API key with the plan pro.
 func (a *paidAPI) addCustomer(name string) {
-	body := fmt.Sprintf(`{"name": %q, "claims": {"org": %[1]q, "plan": "pro"}}`, name)
-	resp := a.admin(http.MethodPost, "/keys", body)
-
-	var added struct{ Key string }
-	resp.JSON(a.tb, &added)
-	if resp.Status != http.StatusCreated {
-		a.tb.Fatalf("cannot add a key: status %d, %s", resp.Status, resp.Body)
-	}
-	a.keys = append(a.keys, added.Key)
+	claims := fmt.Sprintf(`{"org": %q, "plan": "pro"}`, name)
+	a.keys = append(a.keys, benchenv.AddAPIKey(a.tb, a.adminAddr, adminToken, name, claims))
 }
 
 // checkBilled fails unless the bills grow by this number of requests. A gateway that does not count would be cheaper.

@@ -4,10 +4,7 @@ package main
 
 import (
 	"fmt"
-	"os/exec"
-	"regexp"
 	"slices"
-	"strconv"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/system/bench/benchenv"
@@ -40,18 +37,10 @@ func http2Scenarios(tb testing.TB, env *benchenv.Env) []scenario {
 	}
 }
 
-var succeeded = regexp.MustCompile(`(\d+) succeeded, 0 failed, 0 errored`)
-
 // measureHTTP2 returns the CPU time per request in microseconds.
 func measureHTTP2(tb testing.TB, p *benchenv.Proxy, args []string) float64 {
 	tb.Helper()
 	before := p.CPU()
-	out, err := exec.Command("h2load", args...).CombinedOutput()
-	after := p.CPU()
-	match := succeeded.FindSubmatch(out)
-	if err != nil || match == nil {
-		tb.Fatalf("h2load %v: %v\n%s", args, err, out)
-	}
-	requests, _ := strconv.Atoi(string(match[1]))
-	return float64((after - before).Microseconds()) / float64(requests)
+	requests, _ := benchenv.RunH2Load(tb, args...)
+	return float64((p.CPU() - before).Microseconds()) / float64(requests)
 }

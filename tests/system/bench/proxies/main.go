@@ -190,16 +190,7 @@ func (p proxy) minimalRequests(tb testing.TB) [][]byte {
 // measure sends the requests in turn, rate per second, and returns the [speedMetrics]. With a rate of 0, it sends as
 // fast as the proxy responds.
 func (p proxy) measure(tb testing.TB, requests [][]byte, d time.Duration, rate float64) []float64 {
-	sent := 0
-	load := benchenv.Load{
-		Addrs:    []string{p.Addr},
-		Rate:     rate,
-		Duration: d,
-		Request: func(int) []byte {
-			sent++
-			return requests[sent%len(requests)]
-		},
-	}
+	load := benchenv.Load{Addrs: []string{p.Addr}, Rate: rate, Duration: d, Request: benchenv.InTurn(requests)}
 	var l benchenv.Latency
 	used := p.cpuDuring(func() { l = load.Run(tb) })
 	cpu := float64(used.Microseconds()) / float64(l.Requests)
