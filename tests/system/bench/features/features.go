@@ -118,7 +118,7 @@ func policyFeatures() []feature {
 			headers:  "Accept-Encoding: gzip\r\n",
 			response: text(size),
 			route:    "compress: true",
-			nginx:    "gzip on; gzip_types application/json; gzip_comp_level 1;",
+			nginx:    "gzip on; gzip_types application/json; gzip_comp_level 4;", // for the same size
 			want:     compressed,
 		}
 	}
@@ -147,16 +147,17 @@ func policyFeatures() []feature {
 
 // gatewayOnlyFeatures returns the rows in which nginx only forwards the same bytes.
 func (e *experiment) gatewayOnlyFeatures() []feature {
-	const quota = "name: bill, key_by: ip, quota: 100000000000, per: month"
+	const quota = "name: bill, key_by: user, quota: 100000000000, per: month"
 	bearer := "Authorization: Bearer " + harness.Token(e.tb, "ann") + "\r\n"
 
 	tokens := func(name, contentType, response string) feature {
 		return feature{
 			name:        name,
+			headers:     bearer,
 			upload:      benchenv.ChatRequest(kib),
 			response:    response,
 			contentType: contentType,
-			route:       "rate_limit: {" + quota + ", cost: 1000, cost_from: llm_tokens}",
+			route:       "auth_required: true, rate_limit: {" + quota + ", cost: 1000, cost_from: llm_tokens}",
 			wantCost:    456,
 		}
 	}
@@ -195,7 +196,13 @@ func (e *experiment) gatewayOnlyFeatures() []feature {
 		},
 		jsonField("JSON field, 2 KiB", 2*kib),
 		jsonField("JSON field, 256 KiB", 256*kib),
-		{name: "history", route: "rate_limit: {" + quota + ", history_days: 400}", usesRedis: true, wantCost: 1},
+		{
+			name:      "history",
+			headers:   bearer,
+			route:     "auth_required: true, rate_limit: {" + quota + ", history_days: 400}",
+			usesRedis: true,
+			wantCost:  1,
+		},
 	}
 	for i := range features {
 		features[i].nginxOnlyForwards = true

@@ -48,8 +48,9 @@ func (e *experiment) runCallgrind(name string, start starter, f feature) (perReq
 	file := filepath.Join(dir, "callgrind.out")
 	pipes := "--vgdb-prefix=" + filepath.Join(dir, "vgdb") // a process that is killed leaves them behind
 
-	// callgrind cannot follow the signals with which Go preempts goroutines.
-	env := e.env.WithWrapper("env", "GODEBUG=asyncpreemptoff=1",
+	// callgrind cannot follow the signals with which Go preempts goroutines. On some hosts, it also announces the
+	// instruction RDTSCP and then rejects it.
+	env := e.env.WithWrapper("env", "GODEBUG=asyncpreemptoff=1,cpu.rdtscp=off",
 		"valgrind", "--tool=callgrind", "--instr-atstart=no", "--callgrind-out-file="+file, pipes)
 	s := e.startSide(env, name, start, f)
 	control := func(command ...string) {

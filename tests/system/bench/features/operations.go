@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -38,12 +39,13 @@ func operations(routes, customers int) []operation {
 		{"reload", "runs the configuration of its file", 1},
 		{"status", fmt.Sprintf("ok: 1 node, %d routes", routes), 1},
 		{"keys list", customer, customers},
+		{"keys update customer-1 --scope read", "updated", 1},
 		{"limits usage calls", customer, 20},
 		{"limits usage calls --all", customer, customers},
 		{"limits history calls", customer, customers * routesPerCustomer},
 		{"limits history calls key:customer-1", customer, routesPerCustomer},
 		{"GET /cluster", `"members"`, 1},
-		{"GET /keys?limit=100", `"name":"` + customer, 100},
+		{"GET /keys?limit=100", `"created_at"`, 100},
 		{"GET /limits/calls/usage?top=all", customer, customers},
 		{"GET /limits/calls/history", customer, customers * routesPerCustomer},
 	}
@@ -59,9 +61,9 @@ func (e *experiment) timeOperations() {
 		return
 	}
 
-	usual := e.startSite(routes, customers)
+	usual := e.startSite(routes, customers, 1)
 	defer usual.Kill()
-	large := e.startSite(growth*routes, growth*customers)
+	large := e.startSite(growth*routes, growth*customers, 2)
 	defer large.Kill()
 
 	e.report.BeginTable("operation", results.AlignRight(usual.String()+", ms"),
@@ -96,7 +98,8 @@ func (s *site) String() string {
 	return results.Number(float64(s.routes)) + " routes, " + results.Number(float64(s.customers)) + " customers"
 }
 
-func (e *experiment) startSite(routes, customers int) *site {
+// startSite starts a site in a Redis database of its own, because a listing scans all keys of its database.
+func (e *experiment) startSite(routes, customers, database int) *site {
 	const route = `
   - path: "/service-%[1]d/*"
     upstream: "${UPSTREAM}/v%[1]d"
@@ -119,14 +122,13 @@ func (e *experiment) startSite(routes, customers int) *site {
 	s.reloadSocket = "RELOAD_SOCKET=" + filepath.Join(e.tb.TempDir(), "reload")
 	s.Proxy = e.launch(e.env.WithWrapper("env", s.reloadSocket), e.binary, harness.Config{
 		Redis:     e.env.Redis.Addr,
-		RedisMore: fmt.Sprint("key_prefix: site-", routes),
+		RedisMore: fmt.Sprint("db: ", database),
 		Upstream:  "http://" + e.env.Upstream,
 		Sections:  sections.String(),
 	})
 
 	var requests [][]byte
-	for i := range customers {
-		key := benchenv.AddAPIKey(e.tb, s.Node.Admin, adminToken, fmt.Sprint("customer-", i), `{"tier": "pro"}`)
+	for i, key := range s.addKeys() {
 		for j := range routesPerCustomer {
 			requests = append(requests, fmt.Appendf(nil,
 				"GET /service-%d/x HTTP/1.1\r\nHost: gateway\r\nX-API-Key: %s\r\n\r\n", (i+j)%routes, key))
@@ -134,6 +136,23 @@ func (e *experiment) startSite(routes, customers int) *site {
 	}
 	benchenv.Load{Addrs: []string{s.Addr}, Requests: len(requests), Request: benchenv.InTurn(requests)}.Run(e.tb)
 	return s
+}
+
+// addKeys adds an API key for each customer, and returns the secrets.
+func (s *site) addKeys() []string {
+	const workers = 8
+	keys := make([]string, s.customers)
+	var adding sync.WaitGroup
+	for worker := range workers {
+		adding.Go(func() {
+			for i := worker; i < len(keys); i += workers {
+				name := fmt.Sprint("customer-", i)
+				keys[i] = benchenv.AddAPIKey(s.e.tb, s.Node.Admin, adminToken, name, `{"tier": "pro"}`)
+			}
+		})
+	}
+	adding.Wait()
+	return keys
 }
 
 // run runs an operation, checks its output, and returns how long it took.
