@@ -47,7 +47,7 @@ func (c *Config) LimitNames() map[string]bool {
 // that is no number. A user with such a claim would silently get another plan, or no requests at all. The error is a
 // [check.FieldError].
 func (c *Config) CheckClaims(claims map[string]string) error {
-	if err := checkNumberClaims(c.allLimits(), claims); err != nil {
+	if err := c.checkNumberClaims(claims); err != nil {
 		return err
 	}
 

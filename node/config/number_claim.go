@@ -2,6 +2,7 @@ package config
 
 import (
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -28,17 +29,30 @@ func ParseNumberClaim(text string) (number int, isNumber bool) {
 	return int(min(max(value, 0), limiter.MaxQuota)), true
 }
 
-// checkNumberClaims returns a [check.FieldError] if a claim in the number_from of one of the limits is no number.
-func checkNumberClaims(limits []limitAt, claims map[string]string) error {
-	for _, l := range limits {
-		name, isClaim := strings.CutPrefix(l.config.NumberFrom, limiter.ScopeClaim+":")
-		if !isClaim || claims[name] == "" {
-			continue
-		}
+// numberClaim is a claim that a number_from reads.
+type numberClaim struct {
+	name      string
+	limitPath string // of the first limit that reads it
+}
 
-		if _, isNumber := ParseNumberClaim(claims[name]); !isNumber {
-			return check.Errorf("claims."+name, "must be a number, because %s.number_from reads it, got %q",
-				l.path, claims[name])
+// findNumberClaims returns each claim that a number_from reads, once.
+func (c *Config) findNumberClaims() (found []numberClaim) {
+	for _, l := range c.allLimits() {
+		name, isClaim := strings.CutPrefix(l.config.NumberFrom, limiter.ScopeClaim+":")
+		if isClaim && !slices.ContainsFunc(found, func(claim numberClaim) bool { return claim.name == name }) {
+			found = append(found, numberClaim{name: name, limitPath: l.path})
+		}
+	}
+	return found
+}
+
+// checkNumberClaims returns a [check.FieldError] if a claim in the number_from of a limit is no number.
+func (c *Config) checkNumberClaims(claims map[string]string) error {
+	for _, claim := range c.numberClaims() {
+		value := claims[claim.name]
+		if _, isNumber := ParseNumberClaim(value); value != "" && !isNumber {
+			return check.Errorf("claims."+claim.name, "must be a number, because %s.number_from reads it, got %q",
+				claim.limitPath, value)
 		}
 	}
 	return nil

@@ -242,7 +242,6 @@ func (c *Config) CanHavePlan(r *Route) bool {
 
 // planWarnings warns of settings that do not work with plans as their author probably expects.
 func (c *Config) planWarnings() (warnings []string) {
-	limits := c.allLimits()
 	for _, key := range c.APIKeys {
 		plan := key.Claims[PlanClaim]
 		if !c.KnowsPlanOfKey(plan) && plan != "" && len(c.Plans) > 0 {
@@ -250,7 +249,7 @@ func (c *Config) planWarnings() (warnings []string) {
 				"not in plans.", key.Name, plan))
 		}
 
-		if err := checkNumberClaims(limits, key.Claims); err != nil {
+		if err := c.checkNumberClaims(key.Claims); err != nil {
 			warnings = append(warnings, fmt.Sprintf("a limit admits no request of the API key %s: %v.", key.Name, err))
 		}
 	}
