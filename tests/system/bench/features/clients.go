@@ -64,8 +64,8 @@ func (f feature) request() string {
 	if f.upload == "" {
 		return fmt.Sprintf("GET %s HTTP/1.1\r\nHost: a\r\n%s\r\n", requestPath, f.headers)
 	}
-	return fmt.Sprintf("POST %s HTTP/1.1\r\nHost: a\r\n%sContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s",
-		requestPath, f.headers, len(f.upload), f.upload)
+	return fmt.Sprintf("POST %s HTTP/1.1\r\nHost: a\r\n%sContent-Type: application/json\r\n"+
+		"Content-Length: %d\r\n\r\n%s", requestPath, f.headers, len(f.upload), f.upload)
 }
 
 // check returns an error unless the response is what the feature wants.

@@ -77,7 +77,8 @@ func (e *experiment) timeOperations() {
 
 		before := results.Quartiles(usualMS).Median
 		after := results.Quartiles(largeMS).Median
-		e.report.AddRow("`"+o.name+"`", results.Number(before), results.Number(after), fmt.Sprintf("%.1f", after/before))
+		e.report.AddRow("`"+o.name+"`", results.Number(before), results.Number(after),
+			fmt.Sprintf("%.1f", after/before))
 
 		if e.profile != "" {
 			large.WriteProfile(e.profile, profileLength, func() { large.run(o.name) })
