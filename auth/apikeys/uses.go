@@ -194,18 +194,33 @@ func (s *Store) withLastUse(k Listed) Listed {
 
 // firstN returns the n keys that come first in order, among the keys for which passes returns true. total is the number
 // of all keys that pass.
-func (s *Store) firstN(n int, passes func(*Listed) bool, order func(a, b Listed) int) (keys []Listed, total int) {
+func (s *Store) firstN(n int, passes func(Listed) bool, order func(a, b Listed) int) (keys []Listed, total int) {
 	keys = []Listed{}
+	keepFirstN := func() {
+		slices.SortFunc(keys, order)
+		keys = keys[:min(len(keys), n)]
+	}
+
+	// Sort only now and then, because inserting each key would move up to n others. After a sort, a key that follows
+	// the nth is out.
+	hasNth := false
 	s.each(func(k Listed) {
-		if !passes(&k) {
+		if !passes(k) {
 			return
 		}
 
 		total++
-		if i, _ := slices.BinarySearchFunc(keys, k, order); i < n {
-			keys = slices.Insert(keys[:min(len(keys), n-1)], i, k)
+		if n == 0 || (hasNth && order(k, keys[n-1]) > 0) {
+			return
+		}
+		keys = append(keys, k)
+		if len(keys) == 2*n {
+			keepFirstN()
+			hasNth = true
 		}
 	})
+
+	keepFirstN()
 	return keys, total
 }
 
@@ -215,7 +230,7 @@ func (s *Store) firstN(n int, passes func(*Listed) bool, order func(a, b Listed)
 // Only keys that contain each word in search are listed; see [Info.contains].
 func (s *Store) List(ctx context.Context, search, after string, limit int) (keys []Listed, next string) {
 	words := strings.Fields(strings.ToLower(search))
-	isWanted := func(k *Listed) bool { return k.Name > after && k.contains(words) }
+	isWanted := func(k Listed) bool { return k.Name > after && k.contains(words) }
 	byName := func(a, b Listed) int {
 		return cmp.Or(strings.Compare(a.Name, b.Name), a.CreatedAt.Compare(b.CreatedAt))
 	}
@@ -259,7 +274,7 @@ func (s *Store) Recent(n int) (keys []Listed, total int) {
 		activeB := cmp.Or(b.LastUsedAt, b.CreatedAt)
 		return cmp.Or(activeB.Compare(activeA), strings.Compare(a.Name, b.Name))
 	}
-	return s.firstN(n, func(*Listed) bool { return true }, latestFirst)
+	return s.firstN(n, func(Listed) bool { return true }, latestFirst)
 }
 
 // CountUnknownPlans returns how many unexpired stored keys name each unknown plan. It does not visit the keys of known
