@@ -27,12 +27,16 @@ type Pipe struct {
 
 // Open returns an empty pipe that must be closed, or nil if none is available.
 func Open() *Pipe {
-	var ends [2]int
-	if openPipes.Add(1) > maxPipes || unix.Pipe2(ends[:], unix.O_CLOEXEC|unix.O_NONBLOCK) != nil {
+	if count := openPipes.Add(1); count > maxPipes {
 		openPipes.Add(-1)
 		return nil
 	}
 
+	var ends [2]int
+	if err := unix.Pipe2(ends[:], unix.O_CLOEXEC|unix.O_NONBLOCK); err != nil {
+		openPipes.Add(-1)
+		return nil
+	}
 	p := &Pipe{readEnd: ends[0], writeEnd: ends[1]}
 
 	// A user who exceeds fs.pipe-user-pages-soft gets pipes of 8 KiB, which are slower than a copy.

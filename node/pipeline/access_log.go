@@ -131,7 +131,7 @@ func (req *request) recordRefusal(status int, took time.Duration) {
 		return
 	}
 
-	p := req.problemOf(err)
+	p := req.problemOfFailure()
 	kind := refusal.Kind{Route: req.label, Code: req.errorCode()}
 
 	describe := func() refusal.Refusal {

@@ -53,13 +53,15 @@ func (req *request) failure() error {
 	return nil
 }
 
-// problemOf returns the problem for the result of [request.failure]. If that is the error in the response, it need not
-// be searched again.
-func (req *request) problemOf(failure error) *problem.Problem {
+// problemOfFailure returns the problem for the [request.failure], or nil if there is none.
+func (req *request) problemOfFailure() *problem.Problem {
 	if p := req.response.Problem(); p != nil && !req.response.IsRejectedByService() {
-		return p
+		return p // the failure is the error in the response, which need not be searched again
 	}
-	return response.ProblemOf(failure)
+	if err := req.failure(); err != nil {
+		return response.ProblemOf(err)
+	}
+	return nil
 }
 
 // isCutOff reports whether the upstream has broken off a body that should have had an end.
@@ -88,8 +90,8 @@ func (req *request) errorCode() string {
 	if req.response.IsRejectedByService() {
 		return "denied"
 	}
-	if err := req.failure(); err != nil {
-		return req.problemOf(err).Code
+	if p := req.problemOfFailure(); p != nil {
+		return p.Code
 	}
 	return ""
 }

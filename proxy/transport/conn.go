@@ -147,7 +147,8 @@ func (c *conn) writeUpload(req *Request) error {
 	return w.Flush()
 }
 
-// unbuffered writes the result of each read at once.
+// unbuffered writes the result of each read at once. It shares the bounded large buffers with downloads, so while many
+// uploads stall, both take more system calls.
 type unbuffered struct{ io.Writer }
 
 func (u unbuffered) ReadFrom(r io.Reader) (int64, error) { return buffers.Copy(u.Writer, r) }

@@ -105,7 +105,7 @@ func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
 
 			stream := transport.RoundTrip(t.Context(), get("/stream"), &resp).Body
 			t.Cleanup(stream.Close)
-			if size := stream.(*http1Body).conn.reader.Size(); size != bufferSize {
+			if size := stream.(*unsizedBody).conn.reader.Size(); size != bufferSize {
 				t.Fatalf("the buffer of the stream has %d bytes, want %d", size, bufferSize)
 			}
 		}

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestTunnelHasALargeBufferOnlyDuringALargeMessage(t *testing.T) {
+func TestTunnelBorrowsALargeBufferForTheRestOfAMessage(t *testing.T) {
 	buffer := tunnelBuffer{small: make([]byte, tunnelBufferSize)}
 	message := bytes.Repeat([]byte("0123456789"), 5000)
 	socket := bytes.NewBuffer(bytes.Clone(message))

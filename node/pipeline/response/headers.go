@@ -35,9 +35,7 @@ func (r *Writer) SetOwnHeaders(reservations *limits.Reservations, cookies []stri
 		return
 	}
 
-	if r.problem.Status == fasthttp.StatusServiceUnavailable || r.problem == problem.TooManyConnections {
-		setRetryAfter(h, r.err)
-	}
+	setRetryAfter(h, r.problem, r.err)
 
 	// The retry information in a gRPC error is derived from the headers above, so it is added last. gRPC-Web also needs
 	// the status in the body.
@@ -68,8 +66,14 @@ func deleteOwnHeaders(h *fasthttp.ResponseHeader, cors, rateLimits bool) {
 	}
 }
 
-// setRetryAfter sets Retry-After if err means that the request cannot be forwarded at the moment.
-func setRetryAfter(h *fasthttp.ResponseHeader, err error) {
+// setRetryAfter sets Retry-After if err means that the request cannot be forwarded at the moment. p is the
+// problem for err.
+func setRetryAfter(h *fasthttp.ResponseHeader, p *problem.Problem, err error) {
+	// Floods are made of other errors, so do not search those.
+	if p.Status != fasthttp.StatusServiceUnavailable && p != problem.TooManyConnections {
+		return
+	}
+
 	if open, ok := errors.AsType[*proxy.OpenError](err); ok {
 		h.Set("Retry-After", strconv.Itoa(int(math.Ceil(open.RetryAfter.Seconds()))))
 		return

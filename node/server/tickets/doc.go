@@ -1,7 +1,7 @@
 // Package tickets lets a TLS session resume on every node of a cluster. It holds the keys that encrypt session tickets
 // (RFC 5077, and RFC 8446 section 4.6.1), rotates them, and shares them by gossip.
 //
-// The keys are a grow-only set whose elements expire. A ticket begins with the name of its key, as RFC 5077 section 4
+// The nodes merge their sets of keys, which expire. A ticket begins with the name of its key, as RFC 5077 section 4
 // recommends, so the nodes need not agree on one key, and there is no leader. crypto/tls encrypts the rest of the
 // ticket, and decides whether the session and its client certificate are still valid.
 //
