@@ -6,8 +6,12 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"strconv"
 	"strings"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
@@ -109,4 +113,43 @@ func TestDownloadEndsIfClientDoesNotRead(t *testing.T) {
 		t.Error("the upstream could send everything")
 	}
 	nodetest.WaitForLog(t, node, "response is incomplete", "write_timeout_ms")
+}
+
+// A fallback to copying would go unnoticed, because the client gets the same bytes. This test is not parallel, because
+// it counts the pipes of the process.
+func TestDownloadHasAPipeUntilItsClientLeaves(t *testing.T) {
+	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Length", fmt.Sprint(downloadSize))
+		w.Write(make([]byte, downloadSize/2))
+		<-r.Context().Done()
+	})
+
+	conn, r := nodetest.Dial(t, node, downloadRequest)
+	if _, err := io.CopyN(io.Discard, expectResponse(t, r, 200).Body, downloadSize/4); err != nil {
+		t.Fatal(err)
+	}
+	if ends := countPipeEnds(t); ends != 2 {
+		t.Errorf("the download has %d ends of pipes, want 2", ends)
+	}
+
+	conn.Close()
+	testutil.Eventually(t, "the pipe is closed", func() bool { return countPipeEnds(t) == 0 })
+}
+
+// countPipeEnds returns how many file descriptors belong to pipes of the size that downloads use.
+func countPipeEnds(t *testing.T) (count int) {
+	t.Helper()
+
+	files, err := os.ReadDir("/proc/self/fd")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, file := range files {
+		fd, _ := strconv.Atoi(file.Name())
+		if size, _ := unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0); size == 256<<10 {
+			count++
+		}
+	}
+	return count
 }
