@@ -46,7 +46,7 @@ func (s *Set) CheckWithRates(
 func (s *Set) startWithRates(c *call, rates limiter.Pending, buckets []limiter.Bucket) (isStarted bool) {
 	v := s.view()
 
-	s.mu.Lock()
+	_ = s.lockLoaded(buckets, v) // as in decideWithoutCall
 	defer s.mu.Unlock()
 	defer s.trimLocked()
 
