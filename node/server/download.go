@@ -42,7 +42,9 @@ func (c *Conn) spliceFrom(source splice.Source, pipe *splice.Pipe, size int64) (
 	var sentAtLastPass int64
 
 	for sent < size {
-		if _, err := source.SpliceTo(pipe, int(min(size-sent, bytesPerPass))); err != nil {
+		// The last part of a body can come together with io.EOF.
+		filled, err := source.SpliceTo(pipe, int(min(size-sent, bytesPerPass)))
+		if filled == 0 {
 			return sent, err
 		}
 
