@@ -254,7 +254,7 @@ func (e *cacheEntry) size() int {
 
 	size := entryBytes + p.Size()*9/8 // the allocator rounds up by at most an eighth
 	if sharesNothing := p.key != nil || p.refresh != nil; sharesNothing {
-		size += commonBytes + len(p.headerNames) + len(p.sample) + len(p.Issuer)
+		size += commonBytes + len(p.headerNames) + p.sample.Size() + len(p.Issuer)
 	}
 	return size
 }

@@ -59,6 +59,9 @@ type Set struct {
 // Sample holds the claims of one caller, in the hope that others share many of them. The zero value has none.
 type Sample struct{ hashes string }
 
+// Size returns how many bytes of memory the sample refers to.
+func (s Sample) Size() int { return len(s.hashes) }
+
 // wordAt returns the i-th number in a string of 64-bit numbers.
 func wordAt(words string, i int) uint64 {
 	return binary.LittleEndian.Uint64([]byte(words[i*hashBytes:][:hashBytes]))
