@@ -67,25 +67,22 @@ func Add(h *fasthttp.RequestHeader, name, value []byte) {
 	h.AddBytesKV(name, value)
 }
 
-// Copy adds the fields of one request header to another, in their order. It omits framing fields, and fields for
-// which skip returns true. The names in from must be valid and canonical, as they are in a request that was read.
+// Copy is like [Import] for a header whose names are canonical, as they are in a request that was read. It does not
+// normalize them again.
 func Copy(to, from *fasthttp.RequestHeader, skip func(name []byte, class Class) bool) {
-	if wasDisabled := to.DisableNormalizing(); !wasDisabled {
-		defer to.EnableNormalizing()
+	wasDisabled := to.DisableNormalizing()
+	Import(to, from, skip)
+	if !wasDisabled {
+		to.EnableNormalizing()
 	}
-	copyFields(to, from, skip)
 }
 
-// Import is like [Copy] for a header that can have any names, because a middleware has written it. It omits the invalid
-// ones, and makes the others canonical.
+// Import adds the fields of one request header to another, in their order, and makes their names canonical. It omits
+// framing fields, fields with an invalid name, and fields for which skip returns true.
 func Import(to, from *fasthttp.RequestHeader, skip func(name []byte, class Class) bool) {
-	copyFields(to, from, func(name []byte, class Class) bool { return !httptoken.IsValid(name) || skip(name, class) })
-}
-
-func copyFields(to, from *fasthttp.RequestHeader, skip func(name []byte, class Class) bool) {
 	for name, value := range Fields(from) {
 		class := ClassOf(name)
-		if !class.Has(Framing) && !skip(name, class) {
+		if !class.Has(Framing) && httptoken.IsValid(name) && !skip(name, class) {
 			Add(to, name, value)
 		}
 	}
