@@ -74,6 +74,8 @@ type headers map[string]string
 
 func (h headers) Peek(name string) []byte { return []byte(h[strings.ToLower(name)]) }
 
+func (h headers) PeekCanonical(name []byte) []byte { return h.Peek(string(name)) }
+
 // fakeCollector is an OTLP collector that stores what it receives. headers and path are from the last request.
 type fakeCollector struct {
 	*httptest.Server

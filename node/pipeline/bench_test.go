@@ -39,12 +39,11 @@ func benchmarkRequest() *request {
 		Client:    header.Forwarded{IP: netip.MustParseAddr("192.0.2.1")},
 		conn:      &server.Conn{},
 		caller:    callers.New(),
-		limits:    new(limits.Reservations),
 		principal: auth.Principal{User: "alice"},
 		outcome: outcome{
 			upstream: proxy.Result{Upstream: "192.0.2.2:8080", Tries: 1},
 		},
-		limits: limits.Reservations{Decision: limiter.Decision{
+		limits: &limits.Reservations{Decision: limiter.Decision{
 			Allowed:   true,
 			Remaining: 9,
 			Source:    limiter.SourceLease,
