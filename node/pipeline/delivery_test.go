@@ -67,7 +67,7 @@ func TestLateErrorKeepsItsStatus(t *testing.T) {
 	t.Parallel()
 	for status, want := range map[int]int{200: 499, 404: 499, 500: 500, 503: 503} {
 		req := &request{caller: callers.New()}
-		req.response.Begin(&fasthttp.RequestCtx{}, nil, &routes.Settings{}, "id", "")
+		req.response.Begin(&fasthttp.RequestCtx{}, nil, &routes.Settings{CORS: &routes.CORS{}}, "id", "")
 		req.response.Target().SetStatusCode(status)
 		req.outcome.hasClientLeft = true
 
