@@ -8,12 +8,12 @@ ARG BUILDPLATFORM=${BUILDPLATFORM:-linux}
 FROM --platform=$BUILDPLATFORM $GO_IMAGE AS build
 WORKDIR /src
 ARG GOPROXY= TARGETOS TARGETARCH
-ENV CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH GOFLAGS="-trimpath -buildvcs=false -pgo=/src/default.pgo"
+ENV CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH GOFLAGS="-trimpath -buildvcs=false"
 
-# Compiling the dependencies takes most of the time. They have their own layer, which is rebuilt only when go.mod or the
-# profile changes. A package that is missing here is compiled below. The list must reach every module, so that a
-# rebuild needs no network (TestDockerfileDownloadsAllModulesFirst).
-COPY go.mod go.sum cmd/gateway/default.pgo ./
+# Compiling the dependencies takes most of the time. They have their own layer, which is rebuilt only when go.mod
+# changes. A package that is missing here is compiled below. The list must reach every module, so that a rebuild needs
+# no network (TestDockerfileDownloadsAllModulesFirst).
+COPY go.mod go.sum ./
 RUN go build -tags nethttpomithttp2,grpcnotrace \
         github.com/MicahParks/jwkset github.com/go-redis/redis_rate/v10 \
         github.com/gofiber/fiber/v3 github.com/mholt/acmez/v3 github.com/hashicorp/memberlist github.com/prometheus/client_golang/prometheus/collectors \

@@ -41,8 +41,7 @@ func listPackages(t *testing.T) []goPackage {
 }
 
 var listOnce = sync.OnceValues(func() (packages []goPackage, err error) {
-	// With the profile of cmd/gateway, go list would print every package twice.
-	cmd := exec.Command("go", "list", "-buildvcs=false", "-pgo=off", "-json=ImportPath,Dir,GoFiles", "./...")
+	cmd := exec.Command("go", "list", "-buildvcs=false", "-json=ImportPath,Dir,GoFiles", "./...")
 	cmd.Dir = ".."
 	out, err := cmd.Output()
 	if err != nil {
@@ -72,7 +71,7 @@ func topFolder(importPath string) string {
 // The binary links neither test-only packages nor gRPC's debug pages.
 func TestBinaryLinksNoTestCode(t *testing.T) {
 	t.Parallel()
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-buildvcs=false", "-pgo=off", "-tags=grpcnotrace",
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-buildvcs=false", "-tags=grpcnotrace",
 		"-deps", "./cmd/gateway")
 	cmd.Dir = ".."
 	out, err := cmd.Output()

@@ -121,7 +121,7 @@ func findLogFields(t *testing.T) []logField {
 	// Other packages also have methods such as Err and Time, so the search needs types. The types of imports come from
 	// the build cache.
 	const format = `{{.ImportPath}} {{.Export}}`
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-buildvcs=false", "-pgo=off", "-export", "-deps",
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-buildvcs=false", "-export", "-deps",
 		"-f", format, "./cmd/gateway")
 	cmd.Dir = ".."
 	cmd.Stderr = os.Stderr

@@ -108,7 +108,7 @@ func runScript(t *testing.T, dir, script string) string {
 	cmd := exec.Command("bash", "-ec", `exec >"$0" 2>&1; `+script, file)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(),
-		"GOFLAGS=-pgo=off -ldflags=-w", // as in make test, to use its build cache
+		"GOFLAGS=-ldflags=-w", // as in make test, to use its build cache
 		"STATE_DIRECTORY="+t.TempDir())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {

@@ -138,7 +138,7 @@ func TestDockerfileDownloadsAllModulesFirst(t *testing.T) {
 func listModules(t *testing.T, packages ...string) []string {
 	t.Helper()
 	const format = "{{with .Module}}{{if not .Main}}{{.Path}}{{end}}{{end}}"
-	args := []string{"list", "-buildvcs=false", "-pgo=off", "-deps", "-f", format}
+	args := []string{"list", "-buildvcs=false", "-deps", "-f", format}
 	cmd := exec.Command("go", append(args, packages...)...)
 	cmd.Dir = harness.Path(".")
 	cmd.Env = append(os.Environ(), "GOOS=linux")

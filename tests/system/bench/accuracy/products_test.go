@@ -589,7 +589,7 @@ func provenExperiments() []experiment {
 			name: name,
 			load: "`" + command + "`",
 			run: func(bed *testbed) {
-				cmd := exec.Command("go", "test", "-count=1", "-pgo=off", "-v", "-run", "^"+test+"$")
+				cmd := exec.Command("go", "test", "-count=1", "-v", "-run", "^"+test+"$")
 				cmd.Dir = harness.Path(dir)
 				out, err := cmd.CombinedOutput()
 				passed := strings.Count(string(out), "\n--- PASS: Test") // without subtests, which are indented

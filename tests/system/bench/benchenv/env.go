@@ -155,8 +155,7 @@ func (e *Env) Build(pkg string) string {
 	if pkg == "./cmd/echo" {
 		tags = ""
 	}
-	profile := harness.Path("cmd/gateway/default.pgo")
-	e.Go("build", "-C", pkg, "-tags", tags, "-pgo", profile, "-trimpath", "-ldflags", "-s -w", "-o", binary)
+	e.Go("build", "-C", pkg, "-tags", tags, "-trimpath", "-ldflags", "-s -w", "-o", binary)
 	e.binaries[pkg] = binary
 	return binary
 }

@@ -10,7 +10,6 @@
 //	go run -C tests/system ./bench/proxies -cache             the cache: purges, memory, a hanging upstream
 //	go run -C tests/system ./bench/proxies -compress          compression, compared with nginx at the same output size
 //	go run -C tests/system ./bench/proxies -against BINARY    this working tree compared with another build
-//	go run -C tests/system ./bench/proxies -profile FILE      a CPU profile of the gateway, for the compiler
 //
 // The command fails if a proxy responds incorrectly, never because it is slow. It needs nginx, redis-server, h2load and
 // taskset. haproxy, nginx's Lua module and current versions of caddy and traefik are measured if they are installed.
@@ -48,7 +47,6 @@ var (
 	only     = flag.String("only", "", "measure one `group` of scenarios: requests, customers, protocols or transfers")
 	busy     = flag.Bool("busy", false, "run a CPU-bound process on the core of the proxies")
 	against  = flag.String("against", "", "`binary` of another build of the gateway")
-	profile  = flag.String("profile", "", "`file` to write a CPU profile to")
 )
 
 func main() {
@@ -62,8 +60,6 @@ func main() {
 			defer env.KeepCoreBusy()()
 		}
 		switch {
-		case *profile != "":
-			writeProfile(tb, env)
 		case *against != "":
 			compareBuilds(tb, env)
 		case *vsNginx:

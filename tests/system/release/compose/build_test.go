@@ -49,8 +49,8 @@ func fillContext(dir, source string) error {
 		touch "$0/etc/ssl/certs/ca-certificates.crt" &&
 		cp config.yaml "$0" && printf %s "$1" >"$0/deploy/Dockerfile" &&
 		export CGO_ENABLED=0 GOOS=linux &&
-		go build -pgo=off -tags nethttpomithttp2,grpcnotrace -ldflags '-s -w' -o bin/tests/out/ ./cmd/gateway &&
-		go build -pgo=off -tags grpcnotrace -ldflags '-s -w' -o bin/tests/out/ ./cmd/echo &&
+		go build -tags nethttpomithttp2,grpcnotrace -ldflags '-s -w' -o bin/tests/out/ ./cmd/gateway &&
+		go build -tags grpcnotrace -ldflags '-s -w' -o bin/tests/out/ ./cmd/echo &&
 		cp -R bin/tests/out "$0" && chmod -R a+rX "$0"`
 	cmd := exec.Command("sh", "-c", script, dir, "FROM scratch AS echo\nLABEL "+testLabel+"="+stages)
 	cmd.Dir = source

@@ -69,7 +69,7 @@ var program = sync.OnceValues(func() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	cmd := exec.Command("go", "build", "-pgo=off", "-o", dir, "./cmd/gateway")
+	cmd := exec.Command("go", "build", "-o", dir, "./cmd/gateway")
 	cmd.Dir = harness.Path(".")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return dir, fmt.Errorf("%w\n%s", err, out)
