@@ -19,7 +19,7 @@ import (
 const (
 	// A million users fill the token cache (64 MiB) and the buckets (24 MiB). Constant eviction makes their hash tables
 	// sparse, which adds up to a quarter. Without a memory limit, the heap grows to twice the live data.
-	mostUserMiB = (64 + 40) * 1.25 * 2
+	mostUserMiB = (64 + 24) * 1.25 * 2
 
 	quickLimit = 1000 // with -quick no number is larger
 )

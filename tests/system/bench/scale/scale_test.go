@@ -84,14 +84,14 @@ func TestThirtyNodesMayNeedHalfAsManyScriptsAgainAsThree(t *testing.T) {
 	checkFailure(t, "1.55 times the scripts", checkNodes(threeNodes, cost{scripts: .062}), "1.55")
 }
 
-// The benchmark fails if a million users need more than mostUserMiB beyond what a few need. That is 260 MiB: 64 for the
-// token cache and 40 for the buckets, a quarter more for sparse hash tables, and twice all that for the heap to grow.
-func TestMillionUsersMayAdd260MiB(t *testing.T) {
+// The benchmark fails if a million users need more than mostUserMiB beyond what a few need. That is 220 MiB: 64 for the
+// token cache and 24 for the buckets, a quarter more for sparse hash tables, and twice all that for the heap to grow.
+func TestMillionUsersMayAdd220MiB(t *testing.T) {
 	t.Parallel()
 	fewUsers := cost{mib: 30}
 
-	checkFailure(t, "259 MiB more", checkUsers(fewUsers, cost{mib: 30 + 259}), "")
-	checkFailure(t, "261 MiB more", checkUsers(fewUsers, cost{mib: 30 + 261}), "261 MiB")
+	checkFailure(t, "219 MiB more", checkUsers(fewUsers, cost{mib: 30 + 219}), "")
+	checkFailure(t, "221 MiB more", checkUsers(fewUsers, cost{mib: 30 + 221}), "221 MiB")
 }
 
 // The peak in the second half of the samples is compared with the peak in the first half, which is 44 MiB here. It
