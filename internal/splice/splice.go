@@ -11,7 +11,8 @@ package splice
 type Source interface {
 	// CanSplice reports whether SpliceTo may be called.
 	CanSplice() bool
-	// SpliceTo is like Read, but moves at most limit bytes into an empty pipe.
+	// SpliceTo is like Read, but moves at most limit bytes into an empty pipe. If it has moved any, the error is nil or
+	// io.EOF.
 	SpliceTo(p *Pipe, limit int) (int, error)
 }
 

@@ -46,7 +46,7 @@ func (s *Set) CheckWithRates(
 func (s *Set) startWithRates(c *call, rates limiter.Pending, buckets []limiter.Bucket) (isStarted bool) {
 	v := s.view()
 
-	_ = s.lockLoaded(buckets, v) // as in decideWithoutCall
+	_ = s.lockLoaded(buckets, v) // only counts on the disk can fail to load, and those need no call
 	defer s.mu.Unlock()
 	defer s.trimLocked()
 

@@ -4,8 +4,8 @@ package server
 
 import "syscall"
 
-// maxReservedFDs is how many file descriptors are kept from clients, for Redis, other nodes, files, the pipes of package
-// splice, and idle upstream connections.
+// maxReservedFDs is how many file descriptors are kept from clients, for Redis, other nodes, files, the pipes of
+// package splice, and idle upstream connections.
 const maxReservedFDs = 1024
 
 // MaxClientConns returns how many client connections fit into the file descriptor limit, or 0 if the limit is unknown.

@@ -14,9 +14,9 @@ const tunnelBufferSize = 4 << 10
 //nolint:gochecknoglobals // a pool is shared by nature
 var largeTunnelBuffers = buffers.Pool{Size: 64 << 10, Max: 64} // 4 MiB
 
-// tunnelBuffer is the buffer for one direction of a tunnel. Unlike the buffer of [buffers.Copy], it is small again after
-// each read that has not filled it, because the next message may not come for hours. Only a message that ends exactly
-// with the buffer keeps the large one until the next. If all are in use, messages take more system calls.
+// tunnelBuffer is the buffer for one direction of a tunnel. Unlike the buffer of [buffers.Copy], it is small again
+// after each read that has not filled it, because the next message may not come for hours. Only a message that ends
+// exactly with the buffer keeps the large one until the next. If all are in use, messages take more system calls.
 type tunnelBuffer struct {
 	small []byte
 	large *[]byte // from largeTunnelBuffers, or nil

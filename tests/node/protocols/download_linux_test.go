@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/go-api-gateway-pro/gateway/internal/splice"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
@@ -118,6 +119,12 @@ func TestDownloadEndsIfClientDoesNotRead(t *testing.T) {
 // A fallback to copying would go unnoticed, because the client gets the same bytes. This test is not parallel, because
 // it counts the pipes of the process.
 func TestDownloadHasAPipeUntilItsClientLeaves(t *testing.T) {
+	probe := splice.Open()
+	if probe == nil {
+		t.Skip("this user has exceeded fs.pipe-user-pages-soft")
+	}
+	probe.Close()
+
 	node, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Length", fmt.Sprint(downloadSize))
@@ -140,6 +147,7 @@ func TestDownloadHasAPipeUntilItsClientLeaves(t *testing.T) {
 // countPipeEnds returns how many file descriptors belong to pipes of the size that downloads use.
 func countPipeEnds(t *testing.T) (count int) {
 	t.Helper()
+	const splicePipeBytes = 256 << 10
 
 	files, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
@@ -147,7 +155,7 @@ func countPipeEnds(t *testing.T) (count int) {
 	}
 	for _, file := range files {
 		fd, _ := strconv.Atoi(file.Name())
-		if size, _ := unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0); size == 256<<10 {
+		if size, _ := unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0); size == splicePipeBytes {
 			count++
 		}
 	}

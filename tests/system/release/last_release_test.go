@@ -92,6 +92,7 @@ func buildRelease(t *testing.T, release string) string {
 		t.Fatal(err)
 	}
 
+	// Older releases have a default.pgo, with which every package would be compiled again.
 	runIn(t, root, "go", "build", "-overlay", overlayFile, "-pgo=off", "-buildvcs=false", "-o", program,
 		"-ldflags=-s -w -X github.com/go-api-gateway-pro/gateway/node/gateway.version="+oldVersion, "./cmd/gateway")
 	return program

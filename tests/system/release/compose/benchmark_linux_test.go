@@ -17,7 +17,7 @@ import (
 
 var (
 	binary = flag.String("binary", "",
-		"the gateway that BenchmarkStack measures; default: one without profile optimization")
+		"the gateway that BenchmarkStack measures; default: a build of the working tree")
 	resultsFile = flag.String("results", "", "`file` in which BenchmarkStack replaces the table")
 )
 
