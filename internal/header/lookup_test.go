@@ -40,7 +40,7 @@ func TestAllLookupsHaveCanonicalNames(t *testing.T) {
 	lookup := regexp.MustCompile(`header\.(?:Get|OfResponse|Values)\([^,()]+, ([^,()]+)\)`)
 	found := 0
 
-	err := filepath.WalkDir("../..", func(path string, _ fs.DirEntry, err error) error {
+	checkFile := func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || filepath.Ext(path) != ".go" {
 			return err
 		}
@@ -56,8 +56,15 @@ func TestAllLookupsHaveCanonicalNames(t *testing.T) {
 			}
 		}
 		return err
-	})
-	if err != nil || found == 0 {
-		t.Errorf("found %d lookups: %v", found, err)
+	}
+
+	// Only the folders with source code, because other tests create and delete files beside them.
+	for _, folder := range []string{"auth", "cluster", "cmd", "internal", "limiter", "node", "proxy", "telemetry"} {
+		if err := filepath.WalkDir(filepath.Join("../..", folder), checkFile); err != nil {
+			t.Error(err)
+		}
+	}
+	if found == 0 {
+		t.Error("found no lookups")
 	}
 }
