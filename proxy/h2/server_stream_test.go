@@ -102,6 +102,24 @@ func TestLargeTrailersWaitForClient(t *testing.T) {
 	})
 }
 
+// A header can wait behind the other responses of its connection, and its caller can be shut out meanwhile.
+func TestEarlyTrailersWaitForTheHeader(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		conn := dialPipe(t, newServer(func(stream *Stream, ctx *fasthttp.RequestCtx) {
+			ctx.Response.SetBodyStream(iotest.ErrReader(context.Canceled), unknownLength)
+			stream.EndWithTrailers(map[string]string{"grpc-status": "7"})
+		}))
+
+		conn.beginPost(1, "/")
+
+		conn.expect(1, "200")
+		if got := conn.nextHeaderValue("grpc-status"); got != "7" {
+			t.Errorf("got the status %q in the trailers, want 7", got)
+		}
+	})
+}
+
 // The body fails once the stream is aborted. If that caused a reset, a gRPC client could report INTERNAL, and retry.
 func TestNoErrorFollowsEarlyTrailers(t *testing.T) {
 	t.Parallel()
