@@ -8,7 +8,7 @@ import (
 
 // CheckWithRates finishes the check of a request's rates. If both they and the request's quotas need Redis, it checks
 // the quotas in the same script, which takes the tokens from all of these limits or from none. hasQuotas is then true,
-// and the decision and the reservations are those of [limiter.Limiter.Check] and [Set.Check] together.
+// and the decision and the reservations combine the results of [limiter.Limiter.Check] and [Set.Check].
 //
 // Otherwise the quotas are not charged, and the caller must check them if the rates admit the request.
 func (s *Set) CheckWithRates(

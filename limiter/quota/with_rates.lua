@@ -1,5 +1,5 @@
 -- This file ends the script for the rates and the quotas of one request. It takes the tokens from all of them, or from
--- none. The keys, the arguments and the numbers in the result are first those of gcra.lua, and then those of quota.lua.
+-- none. In the keys, the arguments and the result, the part for gcra.lua precedes the part for quota.lua.
 -- One more argument at the end is the number of rates.
 local rates = tonumber(ARGV[#ARGV])
 
