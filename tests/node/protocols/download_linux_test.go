@@ -144,6 +144,29 @@ func TestDownloadHasAPipeUntilItsClientLeaves(t *testing.T) {
 	testutil.Eventually(t, "the pipe is closed", func() bool { return countPipeEnds(t) == 0 })
 }
 
+// A spliced body would bypass the meter, and so be billed too low.
+func TestCostIsFoundAtTheEndOfADownload(t *testing.T) {
+	t.Parallel()
+	node, upstream := nodetest.Start(t, `
+routes:
+  - path: "/open/*"
+    upstream: "${UPSTREAM}"
+    rate_limit: {key_by: ip, rate: 100000, per: minute, cost_from: "json:tokens"}
+`)
+	body := `{"text": "` + strings.Repeat("a", downloadSize) + `", "tokens": 4321}`
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		w.Header().Set("Content-Length", fmt.Sprint(len(body)))
+		io.WriteString(w, body)
+	})
+
+	_, r := nodetest.Dial(t, node, downloadRequest)
+	expectAll(t, expectResponse(t, r, 200).Body, body)
+
+	line := nodetest.WaitForLog(t, node, "/open/file")
+	expectInLine(t, line, `:4321},"costs_estimated":false`)
+}
+
 // countPipeEnds returns how many file descriptors belong to pipes of the size that downloads use.
 func countPipeEnds(t *testing.T) (count int) {
 	t.Helper()
