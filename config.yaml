@@ -30,4 +30,4 @@ jwt:
 log: {skip_probes: true}
 
 # Ports, Redis, the cluster, trusted proxies and the admin token come from environment variables, which Docker Compose
-# sets: see docs/reference/environment.md. Without them, this is a single node on port 8080.
+# sets: see docs/reference/configuration.md. Without them, this is a single node on port 8080.

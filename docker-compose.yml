@@ -165,7 +165,7 @@ services:
     cpus: ${GATEWAY_CPUS:-1.0}  # for each gateway
     stop_grace_period: 140s # longer than server.drain_timeout_ms
     extra_hosts: ["host.docker.internal:host-gateway"]  # for upstreams on the Docker host
-    # Most of these are the defaults of keys that config.yaml omits, see docs/reference/environment.md.
+    # Most of these are the defaults of keys that config.yaml omits, see docs/reference/configuration.md.
     environment:
       <<: *no-http-proxy
       GATEWAY_VARIABLES_FILE: /etc/gateway/variables  # the variables below win over those in this file

@@ -221,7 +221,7 @@ func TestEnvironmentDefaultsAreDocumentedAndPassedOn(t *testing.T) {
 	// The configuration of an empty file, only to list the variables.
 	cfg := Config{source: new(strictyaml.Document)}
 	for _, setting := range cfg.environmentDefaults() {
-		expect("docs/reference/environment.md", fmt.Sprintf("| `%s` | `%s` |", setting.variable, setting.key))
+		expect("docs/reference/configuration.md", fmt.Sprintf("| `%s` | `%s` |", setting.variable, setting.key))
 		expect("docker-compose.yml", "  "+setting.variable+":")
 	}
 }

@@ -113,10 +113,10 @@ func TestSelectedMetricsIgnoresLabelsAndFunctions(t *testing.T) {
 }
 
 // rules_test.yml has a case in which each alert fires and one in which it does not, and it checks a value of each
-// recording rule. The runbook docs/operate/alerts.md describes each alert.
+// recording rule. The runbook docs/operate/monitoring.md describes each alert.
 func TestEveryAlertIsTestedAndDocumented(t *testing.T) {
 	t.Parallel()
-	runbook := readFile(t, "../../docs/operate/alerts.md")
+	runbook := readFile(t, "../../docs/operate/monitoring.md")
 
 	var rules ruleFile
 	readYAML(t, "../../deploy/prometheus/rules.yml", &rules)
@@ -160,7 +160,7 @@ func TestEveryAlertIsTestedAndDocumented(t *testing.T) {
 			}
 
 			if !strings.Contains(runbook, rule.Alert) {
-				t.Errorf("%s is not in docs/operate/alerts.md", rule.Alert)
+				t.Errorf("%s is not in docs/operate/monitoring.md", rule.Alert)
 			}
 			if !fires[rule.Alert] {
 				t.Errorf("%s has no case in which it fires", rule.Alert)

@@ -28,7 +28,7 @@ const (
 // serve. The upstream must stay busy with useful work, and only the heavy callers may lose requests. The guide allows
 // one caller 12 of the 16 requests for /api, so light callers are safe only if there is one heavy caller.
 func TestOverloadGuide(t *testing.T) {
-	guide := testutil.Must(os.ReadFile("../../../docs/guides/overload.md"))
+	guide := testutil.Must(os.ReadFile("../../../docs/guides/queueing.md"))
 	recipe := string(regexp.MustCompile("(?s)(routes:.*?)```").FindSubmatch(guide)[1])
 
 	expectProtection := func(t *testing.T, got floodResult) {

@@ -23,7 +23,7 @@ type setup struct {
 // starter starts all nodes in front of the backends.
 type starter func(tb testing.TB, env *benchenv.Env, backends []string) []*benchenv.Proxy
 
-// The fixed limits are the right ones for 8 workers. The gateway's limits follow the recipe in docs/guides/overload.md.
+// The fixed limits are the right ones for 8 workers. The gateway's limits follow the recipe in docs/guides/queueing.md.
 var (
 	gatewayDefaults = setup{"gateway, defaults", gateway(false, `
 routes:
