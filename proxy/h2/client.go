@@ -165,9 +165,11 @@ func (c *Client) AcceptsHeader(h *fasthttp.RequestHeader) bool {
 // take another request now. Otherwise, the caller must close the stream. timeout limits how long sending the body may
 // make no progress.
 func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duration) *ClientStream {
-	bodySize := maxFrame // for a streamed body, only its first frame counts
+	firstPart := maxFrame // how much of the body must be sent without waiting
+	length := max(req.Header.ContentLength(), 0)
 	if !req.IsBodyStream() {
-		bodySize = len(req.Body())
+		firstPart = len(req.Body())
+		length = firstPart
 	}
 
 	c.mu.Lock()
@@ -189,8 +191,11 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 	// Other requests may have used up the connection's flow-control window. This body would then have to wait until the
 	// server has read theirs. That includes streams that were reset: Go 1.27 keeps their part until the handler
 	// returns.
-	wouldBlock := (len(c.streams) > 0 || resets > 0) && c.sendWindow < int64(bodySize)
-	if c.closing || c.err != nil || isFull || wouldBlock {
+	wouldBlock := (len(c.streams) > 0 || resets > 0) && c.sendWindow < int64(firstPart)
+	// Bodies that are still being sent may yet use it up. A body of unknown length claims nothing, or each gRPC stream
+	// would need a connection of its own.
+	wouldCompete := firstPart > 0 && c.unsent > 0 && c.sendWindow-c.unsent < int64(max(firstPart, length))
+	if c.closing || c.err != nil || isFull || wouldBlock || wouldCompete {
 		c.mu.Unlock()
 		return nil
 	}
@@ -198,7 +203,8 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 	c.lastLocalStream += 1 + c.lastLocalStream%2 // the next odd number
 	s := &ClientStream{stream: c.newStream(c.lastLocalStream), isHead: req.Header.IsHead()}
 	s.owner = s
-	s.sentAll = bodySize == 0
+	s.sentAll = firstPart == 0
+	s.setUnsent(int64(length))
 	c.addStream(&s.stream)
 	if len(c.streams) == 1 {
 		_ = c.net.SetReadDeadline(time.Time{}) // cancel the idle timeout

@@ -119,6 +119,7 @@ func (s *ClientStream) Close() (isComplete bool) {
 	isComplete = s.bodyEnded && s.sentAll
 	s.err = cmp.Or(s.err, net.ErrClosed)
 	s.releaseWindow()
+	s.setUnsent(0)
 	s.removeAndUnlock(!isComplete, canceled)
 	wake(s.writable) // makes SendBody return
 	return isComplete

@@ -45,6 +45,7 @@ type stream struct {
 	receivedBody
 	sendWindow int64 // the stream's flow-control window for sending, in bytes
 	sentSize   int64 // body bytes that were sent
+	unsent     int64 // bytes of a request body of known length that are still to be sent
 	sentAll    bool  // END_STREAM was sent
 	err        error // why the stream was aborted
 	onAbort    func()
@@ -269,6 +270,7 @@ func (s *stream) appendFrames(data []byte, isLast bool) (rest []byte, isFull boo
 		s.sentSize += n
 		s.sendWindow -= n
 		c.sendWindow -= n
+		s.setUnsent(max(s.unsent-n, 0))
 
 		flags := uint8(0)
 		if isLast && int(n) == len(data) {
@@ -283,6 +285,12 @@ func (s *stream) appendFrames(data []byte, isLast bool) (rest []byte, isFull boo
 			return nil, false
 		}
 	}
+}
+
+// setUnsent records how many bytes of the request body are still to be sent. conn.mu must be held.
+func (s *stream) setUnsent(size int64) {
+	s.conn.unsent += size - s.unsent
+	s.unsent = size
 }
 
 // lockForHeader waits until the output buffer has room for a header block, and returns with conn.mu held. If it returns
