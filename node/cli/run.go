@@ -22,7 +22,9 @@ func (a *app) runCommand() *cobra.Command {
 	return a.command("run [FILE]", "Run a node until SIGINT or SIGTERM", configFlag, a.serveFile)
 }
 
-func (a *app) serveFile([]string) error { return a.serve(node.Options{Path: a.config}) }
+func (a *app) serveFile([]string) error {
+	return a.withFirstSteps(a.serve(node.Options{Path: a.config}))
+}
 
 // proxyConfig is the template for the configuration of `gateway proxy`. Built-in endpoints such as /health are off, so
 // that every path is forwarded to the upstream. It has no admin port and joins no cluster, whatever the environment

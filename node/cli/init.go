@@ -1,0 +1,109 @@
+package cli
+
+import (
+	"crypto/rand"
+	_ "embed"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"regexp"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/go-api-gateway-pro/gateway/internal/printable"
+)
+
+// starterConfig is the file that `gateway init` writes, with placeholders for its secrets.
+//
+//go:embed starter.yaml
+var starterConfig string
+
+// nextSteps is the output of `gateway init`. Its arguments are the file, and the flag that selects it. It has no
+// secret, because it may end up in a log.
+const nextSteps = `Wrote %[1]s with new secrets. Start the gateway:
+
+  gateway%[2]s
+
+In another terminal, send a request:
+
+  curl http://127.0.0.1:8080/hello
+
+Put the URL of your service into the file, and call it as the user ann:
+
+  curl --oauth2-bearer "$(gateway token ann%[2]s)" http://127.0.0.1:8080/api/
+
+Commands for the running gateway need the admin token from the file:
+
+  export ADMIN_TOKEN=$(awk '$1 == "token:" { print $2 }' <%[1]s)
+  gateway status`
+
+// firstSteps follows the error of a node whose file does not exist. Its argument is the flag that selects the file.
+const firstSteps = `
+Write a file to start from:     gateway init%s
+Or use another file:            gateway --config FILE
+Or proxy without a file:        gateway proxy --to http://127.0.0.1:3000`
+
+func (a *app) initCommand() *cobra.Command {
+	return a.command("init [FILE]", "Write a configuration to start from, with new secrets", configFlag, a.writeStarter)
+}
+
+// writeStarter creates the configuration file, and prints what to do next.
+func (a *app) writeStarter([]string) error {
+	secrets := strings.NewReplacer("NEW_JWT_SECRET", newSecret(), "NEW_ADMIN_TOKEN", newSecret())
+
+	err := createPrivateFile(a.config, secrets.Replace(starterConfig))
+	if errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("%s exists, and is left as it is; to write another file, use: gateway init FILE", a.config)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot write the configuration: %w", err)
+	}
+
+	_, err = fmt.Fprintln(a.stdout, printable.Lines(fmt.Sprintf(nextSteps, shellQuote(a.config), a.configArgument())))
+	return err
+}
+
+// newSecret returns 256 random bits as letters and digits, which need no quotes in YAML or in a shell.
+func newSecret() string { return rand.Text() + rand.Text() }
+
+// createPrivateFile writes a new file that only its owner can read. It fails if the name is taken, even by a symbolic
+// link, and leaves no incomplete file behind.
+func createPrivateFile(path, text string) error {
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+
+	_, err = file.WriteString(text)
+	if err := errors.Join(err, file.Close()); err != nil {
+		return errors.Join(err, os.Remove(path))
+	}
+	return nil
+}
+
+// withFirstSteps adds what to do next to the error for a configuration file that does not exist.
+func (a *app) withFirstSteps(err error) error {
+	missing, ok := errors.AsType[*fs.PathError](err)
+	if !ok || missing.Path != a.config || !errors.Is(missing, fs.ErrNotExist) {
+		return err
+	}
+	return fmt.Errorf("%w\n"+firstSteps, err, a.configArgument())
+}
+
+// configArgument returns what a printed command needs to select the configuration file, with a leading space.
+func (a *app) configArgument() string {
+	if a.config == defaultConfig {
+		return ""
+	}
+	return " --config " + shellQuote(a.config)
+}
+
+// shellQuote returns text as one word of a POSIX shell.
+func shellQuote(text string) string {
+	if regexp.MustCompile(`^[\w./-]+$`).MatchString(text) {
+		return text
+	}
+	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
+}
