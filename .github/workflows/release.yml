@@ -37,7 +37,7 @@ jobs:
             --build-arg GO_IMAGE="golang:${go_version#go}-alpine" \
             --sbom=true --provenance=true --push -t "ghcr.io/${GITHUB_REPOSITORY,,}:$version" .
         env: {GH_TOKEN: "${{ github.token }}"}
-      - name: Publish the archives, the Helm chart and the checksums
+      - name: Publish the archives, the packages, the Helm chart and the checksums
         run: |
           flags=()
           if [[ $GITHUB_REF_NAME == *-* ]]; then flags=(--prerelease --latest=false); fi  # such as v1.0.0-rc.1

@@ -72,7 +72,8 @@ func openTerminal(t *testing.T, binaries string) *terminal {
 		"bash", "-c", read(t, "tests/system/docs/testdata/reader.sh"))
 	cmd.Dir = term.dir
 	cmd.Stderr = t.Output()
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + term.dir, "LC_ALL=C.UTF-8"}
+	path := os.Getenv("PATH") + ":" + filepath.Join(term.dir, "bin") // last, so that bin/echo hides nothing
+	cmd.Env = []string{"PATH=" + path, "HOME=" + term.dir, "LC_ALL=C.UTF-8"}
 
 	input, inErr := cmd.StdinPipe()
 	statuses, outErr := cmd.StdoutPipe()

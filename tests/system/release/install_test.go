@@ -1,17 +1,12 @@
 package release
 
 import (
-	"archive/zip"
-	"bytes"
-	"errors"
-	"io/fs"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -29,10 +24,10 @@ func newestVersion(t *testing.T) string {
 	return match[1]
 }
 
-// installLine returns the command in a section of the installation guide.
-func installLine(t *testing.T, section string) string {
+// installLine returns the command in a section of a page.
+func installLine(t *testing.T, page, section string) string {
 	t.Helper()
-	blocks := harness.CommandBlocks(t, harness.Path("deploy/RELEASING.md"), section)
+	blocks := harness.CommandBlocks(t, harness.Path(page), section)
 	if len(blocks) != 1 || strings.Count(blocks[0], "\n") != 1 {
 		t.Fatalf("the section %q has the commands %q, want one line", section, blocks)
 	}
@@ -98,76 +93,56 @@ func TestInstallWithGo(t *testing.T) {
 
 	version := newestVersion(t)
 	dir := t.TempDir()
-	writeModuleProxy(t, filepath.Join(dir, "proxy"), "v"+version)
+	repository := filepath.Join(dir, "gateway.git")
+	publishTree(t, repository, "v"+version)
 
-	// The gateway comes from that proxy, and its libraries from the machine's module cache or its usual proxy.
+	// The libraries come from the machine's module cache, or from its usual proxy.
 	goEnv := strings.Fields(mustShell(t, harness.Path("."), "go env GOMODCACHE GOPROXY"))
-	proxies := "file://" + dir + "/proxy,file://" + goEnv[0] + "/cache/download," + goEnv[1]
+	proxies := "file://" + goEnv[0] + "/cache/download," + goEnv[1]
 
 	// With the flags of `make build`, all libraries are compiled already. The rest compiles faster without
 	// optimization.
-	flags := "-modcacherw -trimpath -tags=nethttpomithttp2,grpcnotrace -ldflags=-w '-gcflags=" + module + "/...=-N -l'"
+	flags := "-modcacherw -trimpath -ldflags=-w '-gcflags=" + module + "/...=-N -l'"
 
-	mustShell(t, dir, installLine(t, "With Go"),
+	mustShell(t, dir, installLine(t, "docs/start/install.md", "With Go"),
 		"GOBIN="+dir,
 		"GOMODCACHE="+filepath.Join(dir, "modules"), // a new one, so that this tree never passes for a real release
 		"GOFLAGS="+flags,
 		"CGO_ENABLED=0",
 		"GOPROXY="+proxies,
-		"GOSUMDB=off",    // the public database has no checksum of this tree
-		"GONOPROXY=none", // no setting of the machine may bypass the proxies
+		"GOSUMDB=off", // the public database has no checksum of this tree
+
+		// Go fetches the gateway with Git, and Git finds it in the local repository or nowhere.
+		"GONOPROXY="+module,
+		"GIT_ALLOW_PROTOCOL=file",
+		"GIT_CONFIG_COUNT=1",
+		"GIT_CONFIG_KEY_0=url.file://"+repository+".insteadOf",
+		"GIT_CONFIG_VALUE_0=https://"+module,
 	)
 
-	checkInstalled(t, filepath.Join(dir, "gateway"), version, harness.Path("config.yaml"))
+	checkInstalled(t, filepath.Join(dir, "gateway"), version)
 }
 
-// writeModuleProxy writes this tree as a version of the module, in the layout of a module proxy.
-func writeModuleProxy(t *testing.T, dir, version string) {
+// publishTree creates a Git repository whose only commit has the files of this tree, and a tag.
+func publishTree(t *testing.T, repository, tag string) {
 	t.Helper()
-	list := mustShell(t, harness.Path("."), "git ls-files -z --cached --others --exclude-standard")
-	files := strings.Split(strings.Trim(list, "\x00"), "\x00")
-	for _, file := range slices.Clone(files) {
-		if other, ok := strings.CutSuffix(file, "/go.mod"); ok { // another module
-			files = slices.DeleteFunc(files, func(f string) bool { return strings.HasPrefix(f, other+"/") })
-		}
-	}
-
-	var archive bytes.Buffer
-	w := zip.NewWriter(&archive)
-	for _, file := range files {
-		content, err := os.ReadFile(harness.Path(file))
-		if errors.Is(err, fs.ErrNotExist) {
-			continue // deleted, but not committed yet
-		}
-		entry, createErr := w.CreateHeader(&zip.FileHeader{Name: module + "@" + version + "/" + file})
-		if err = errors.Join(err, createErr); err != nil {
-			t.Fatal(err)
-		}
-		entry.Write(content)
-	}
-
-	dir = filepath.Join(dir, module, "@v")
-	write := func(name, text string) error { return os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600) }
-	if err := errors.Join(
-		w.Close(),
-		os.MkdirAll(dir, 0o700),
-		write("list", version+"\n"),
-		write(version+".info", `{"Version": "`+version+`"}`),
-		write(version+".mod", read(t, "go.mod")),
-		write(version+".zip", archive.String()),
-	); err != nil {
-		t.Fatal(err)
-	}
+	mustShell(t, harness.Path("."), `
+		git init --quiet --bare "$REPOSITORY"
+		export GIT_DIR=$REPOSITORY GIT_WORK_TREE=$PWD
+		git add --all
+		git -c user.name=test -c user.email=test@example.com commit --quiet --no-gpg-sign --message "$TAG"
+		git tag --no-sign "$TAG"`,
+		"REPOSITORY="+repository, "TAG="+tag)
 }
 
-// checkInstalled checks that a program has this version and accepts a configuration.
-func checkInstalled(t *testing.T, program, version, config string) {
+// checkInstalled checks that a program has this version, and needs no other file to write a valid configuration.
+func checkInstalled(t *testing.T, program, version string) {
 	t.Helper()
 	got := mustShell(t, ".", `"$PROGRAM" version`, "PROGRAM="+program)
 	if !strings.HasPrefix(got, "gateway "+version+" (") {
 		t.Errorf("got %q, want the version %s", got, version)
 	}
-	mustShell(t, ".", `"$PROGRAM" check "$CONFIG"`, "PROGRAM="+program, "CONFIG="+config)
+	mustShell(t, t.TempDir(), `"$PROGRAM" init; "$PROGRAM" check`, "PROGRAM="+program)
 }
 
 // The command of the installation guide installs the archive of `make release`, and rejects one that has been changed.
@@ -181,19 +156,20 @@ func TestInstallArchive(t *testing.T) {
 		t.Fatal("dist/SHA256SUMS has no archive for linux/amd64")
 	}
 	name, version := match[0], match[1] // between two releases, the version also names the commit
-	install := installLine(t, "As an archive")
+	install := installLine(t, "deploy/RELEASING.md", "As an archive")
 
 	// The archive has a working program, and the files that an operator needs.
 	toIntactRelease := serveRelease(t, version, "")
 	dir := t.TempDir()
 	mustShell(t, dir, toIntactRelease.Replace(install))
 	unpacked := filepath.Join(dir, name)
-	checkInstalled(t, filepath.Join(unpacked, "gateway"), version, filepath.Join(unpacked, "config.yaml"))
+	checkInstalled(t, filepath.Join(unpacked, "gateway"), version)
 	mustShell(t, unpacked, "ls config.schema.json deploy/systemd/gateway.service deploy/machines/config.yaml "+
 		"deploy/nginx/remove-headers.inc")
 
 	// The Helm chart is at its documented address, and SHA256SUMS covers it.
-	chartURL := toIntactRelease.Replace(strings.Fields(installLine(t, "In Kubernetes"))[3]) // helm install NAME URL
+	helmInstall := installLine(t, "deploy/RELEASING.md", "In Kubernetes")
+	chartURL := toIntactRelease.Replace(strings.Fields(helmInstall)[3]) // helm install NAME URL
 	mustShell(t, dir, "curl -fO "+chartURL+" && sha256sum -c --ignore-missing SHA256SUMS | grep 'tgz: OK'")
 
 	// tar accepts an additional zero byte, so only the checksum can find this change.

@@ -51,13 +51,33 @@ func TestRelease(t *testing.T) {
 		}
 	})
 
-	t.Run("the archive has a configuration", func(t *testing.T) {
+	t.Run("the links of the notes and of the archive's README work without a clone", func(t *testing.T) {
 		archive := onlyFile(t, dist, "*-linux-amd64.tar.gz")
-		config, err := exec.Command("tar", "-xzOf", archive, "--wildcards", "*/config.yaml").CombinedOutput()
-		if err != nil || !strings.Contains(string(config), "routes:") {
-			t.Errorf("the archive has no config.yaml: %v", err)
-		}
+		readme := testutil.Must(exec.Command("tar", "-xzOf", archive, "--wildcards", "*/README.md").Output())
+		notes := testutil.Must(os.ReadFile(filepath.Join(dist, "NOTES.md")))
+
+		checkLinksAreAbsolute(t, string(readme))
+		checkLinksAreAbsolute(t, string(notes))
 	})
+}
+
+// checkLinksAreAbsolute checks that each link of a Markdown text is a URL or an anchor, and that the URLs into this
+// repository name files that it has.
+func checkLinksAreAbsolute(t *testing.T, text string) {
+	t.Helper()
+	intoRepository := regexp.MustCompile(`^https://github.com/go-api-gateway-pro/gateway/blob/\w+/([^#]+)`)
+
+	for _, match := range regexp.MustCompile(`\]\(([^)#][^)]*)\)`).FindAllStringSubmatch(text, -1) {
+		link := match[1]
+		if !strings.HasPrefix(link, "https://") {
+			t.Errorf("the link %s needs a clone", link)
+		}
+		if file := intoRepository.FindStringSubmatch(link); file != nil {
+			if _, err := os.Stat(harness.Path(file[1])); err != nil {
+				t.Errorf("the link %s is dead: %v", link, err)
+			}
+		}
+	}
 }
 
 // testInstallLine runs the Docker command of the installation guide, with this image instead of the published one. The

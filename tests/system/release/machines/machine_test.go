@@ -117,6 +117,12 @@ func bootMachine(t *testing.T, address string, masked ...string) *machine {
 	return m
 }
 
+// bootPlainMachine creates a machine that runs none of the image's servers.
+func bootPlainMachine(t *testing.T, address string) *machine {
+	t.Helper()
+	return bootMachine(t, address, "haproxy", "redis-server", "redis-sentinel", "prometheus", "prometheus-alertmanager")
+}
+
 // boot switches the machine on, and waits until systemd has started its services.
 func (m *machine) boot() {
 	m.t.Helper()
@@ -182,7 +188,7 @@ func (m *machine) addr(port string) string { return m.address + ":" + port }
 // exec returns a command that runs on the machine, as root.
 func (m *machine) exec(args ...string) *exec.Cmd {
 	cmd := exec.Command("nsenter", append([]string{"--all", "--target", m.initPID}, args...)...)
-	cmd.Env = []string{"PATH=/usr/local/bin:/usr/sbin:/usr/bin", "HOME=/root"}
+	cmd.Env = []string{"PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root"}
 	return cmd
 }
 

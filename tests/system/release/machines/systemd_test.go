@@ -85,8 +85,7 @@ func TestUnitRuns(t *testing.T) {
 }
 
 func testUnitRuns(t *testing.T) {
-	m := bootMachine(t, "10.0.0.11",
-		"haproxy", "redis-server", "redis-sentinel", "prometheus", "prometheus-alertmanager")
+	m := bootPlainMachine(t, "10.0.0.11")
 	newSetup(t, nil).copyTo(m)
 	write(t, m.path("/root/config.yaml"), `
 server: {host: 0.0.0.0, port: 443}

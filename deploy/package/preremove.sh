@@ -1,0 +1,11 @@
+#!/bin/sh
+# Stops the gateway before its package is removed: dpkg then passes "remove", and rpm 0. An upgrade runs this script
+# too, with other arguments.
+set -eu
+
+if [ "$1" = remove ] || [ "$1" = 0 ]; then
+  systemctl --no-reload disable gateway
+  if [ -d /run/systemd/system ]; then
+    systemctl stop gateway
+  fi
+fi
