@@ -3,11 +3,13 @@ package h2
 import (
 	"io"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/valyala/fasthttp"
+	"golang.org/x/net/http2"
 )
 
 // newUpload returns a request with a streamed body of this length, or of unknownLength.
@@ -63,6 +65,32 @@ func TestBodyIsAcceptedOnlyIfItFitsBesideUnsentBodies(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A buffered body is sent after Open has released its lock, so it needs a claim too.
+func TestBufferedBodyClaimsTheWindow(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		client, first, server := openOnPipe(t, testLimits, newRequest("GET", "/"))
+		defer first.Close()
+		discardInput(server)
+
+		// With stream windows of 0, the body waits although the connection's window is free.
+		noWindow := http2.Setting{ID: http2.SettingInitialWindowSize, Val: 0}
+		if err := http2.NewFramer(server, nil).WriteSettings(noWindow); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		var waiting sync.WaitGroup
+		defer waiting.Wait()
+		waiting.Go(func() { openStream(client, newPost(1000)).Close() })
+		synctest.Wait()
+
+		if second := openStream(client, newUpload(defaultWindow)); second != nil {
+			second.Close()
+			t.Error("an upload that needs the whole window is accepted")
+		}
+	})
 }
 
 // Otherwise a connection would take fewer and fewer requests.

@@ -45,7 +45,7 @@ type conn struct {
 	idleUntil       time.Time // when the idle timeout expires; zero while there are streams
 	peer            settings
 	sendWindow      int64 // the connection's flow-control window for sending, in bytes
-	unsent          int64 // the sum of stream.unsent
+	unsent          int64 // the sum of stream.unsent, in bytes
 	received        int   // DATA bytes received since the last WINDOW_UPDATE for the connection
 	closing         bool  // no new streams are opened
 	mustNotIdle     bool  // the connection closes as soon as it has no stream, see maxIdleBlock

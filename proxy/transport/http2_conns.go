@@ -33,6 +33,8 @@ type http2Conn struct {
 	lifetime *lifetime
 	err      error // why there is no connection
 
+	isForUpload bool // it is opened for a streamed body of known length
+
 	mu sync.Mutex
 	// requests counts the streams of each client. A stream that was reset counts until the connection is closed.
 	requests  map[netip.Addr]int
@@ -88,6 +90,7 @@ func (c *http2Conn) closeIfTooOld() {
 // openStream sends a request on a connection that has room for it, or on a new one.
 func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, error) {
 	isUpload := req.IsBodyStream()
+	claimsWindow := isUpload && req.Header.ContentLength() > 0
 	isSingleUse := t.maxIdle.Load() == 0 || hasConnectionAuth(&req.Header)
 
 	for {
@@ -96,6 +99,11 @@ func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, err
 		for _, c := range *existing {
 			c.closeIfTooOld()
 			if isSingleUse || c.hasEnded() {
+				continue
+			}
+			// An upload may claim the whole window. All others that wait for the same connection would then need the
+			// next one, and connections would be opened one after the other.
+			if !isClosed(c.opened) && (claimsWindow || c.isForUpload) {
 				continue
 			}
 			hasJoined := c.join(req.Client, isUpload)
@@ -111,7 +119,7 @@ func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, err
 
 		// Open a new connection. Unless it is for this request only, add it to t.conns before dialing, so that
 		// concurrent requests wait for it instead of opening their own.
-		c := &http2Conn{opened: make(chan struct{}), requests: map[netip.Addr]int{}}
+		c := &http2Conn{opened: make(chan struct{}), isForUpload: claimsWindow, requests: map[netip.Addr]int{}}
 		c.join(req.Client, isUpload)
 		remaining := time.Until(req.Deadline)
 		timeout := cmp.Or(req.ConnectTimeout, remaining)
