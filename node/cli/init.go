@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"crypto/rand"
 	_ "embed"
 	"errors"
 	"fmt"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/internal/printable"
 )
 
@@ -20,11 +20,11 @@ import (
 //go:embed starter.yaml
 var starterConfig string
 
-// nextSteps is the output of `gateway init`. Its arguments are the file, and the flag that selects it. It has no
-// secret, because it may end up in a log.
+// nextSteps is the output of `gateway init`. Its arguments are the file, the flag that selects it, and the program. It
+// has no secret, because it may end up in a log.
 const nextSteps = `Wrote %[1]s with new secrets. Start the gateway:
 
-  gateway%[2]s
+  %[3]s%[2]s
 
 In another terminal, send a request:
 
@@ -32,18 +32,19 @@ In another terminal, send a request:
 
 Put the URL of your service into the file, and call it as the user ann:
 
-  curl --oauth2-bearer "$(gateway token ann%[2]s)" http://127.0.0.1:8080/api/
+  curl --oauth2-bearer "$(%[3]s token ann%[2]s)" http://127.0.0.1:8080/api/
 
 Commands for the running gateway need the admin token from the file:
 
   export ADMIN_TOKEN=$(awk '$1 == "token:" { print $2 }' <%[1]s)
-  gateway status`
+  %[3]s status`
 
-// firstSteps follows the error of a node whose file does not exist. Its argument is the flag that selects the file.
+// firstSteps follows the error of a node whose file does not exist. Its arguments are the program, and the flag that
+// selects the file.
 const firstSteps = `
-Write a file to start from:     gateway init%s
-Or use another file:            gateway --config FILE
-Or proxy without a file:        gateway proxy --to http://127.0.0.1:3000`
+Write a file to start from:     %[1]s init%[2]s
+Or use another file:            %[1]s --config FILE
+Or proxy without a file:        %[1]s proxy --to http://127.0.0.1:3000`
 
 func (a *app) initCommand() *cobra.Command {
 	return a.command("init [FILE]", "Write a configuration to start from, with new secrets", configFlag, a.writeStarter)
@@ -51,7 +52,7 @@ func (a *app) initCommand() *cobra.Command {
 
 // writeStarter creates the configuration file, and prints what to do next.
 func (a *app) writeStarter([]string) error {
-	secrets := strings.NewReplacer("NEW_JWT_SECRET", newSecret(), "NEW_ADMIN_TOKEN", newSecret())
+	secrets := strings.NewReplacer("NEW_JWT_SECRET", apikeys.Generate(), "NEW_ADMIN_TOKEN", apikeys.Generate())
 
 	err := createPrivateFile(a.config, secrets.Replace(starterConfig))
 	if errors.Is(err, fs.ErrExist) {
@@ -61,12 +62,10 @@ func (a *app) writeStarter([]string) error {
 		return fmt.Errorf("cannot write the configuration: %w", err)
 	}
 
-	_, err = fmt.Fprintln(a.stdout, printable.Lines(fmt.Sprintf(nextSteps, shellQuote(a.config), a.configArgument())))
+	steps := fmt.Sprintf(nextSteps, shellQuote(a.config), a.configArgument(), programName())
+	_, err = fmt.Fprintln(a.stdout, printable.Lines(steps))
 	return err
 }
-
-// newSecret returns 256 random bits as letters and digits, which need no quotes in YAML or in a shell.
-func newSecret() string { return rand.Text() + rand.Text() }
 
 // createPrivateFile writes a new file that only its owner can read. It fails if the name is taken, even by a symbolic
 // link, and leaves no incomplete file behind.
@@ -89,8 +88,11 @@ func (a *app) withFirstSteps(err error) error {
 	if !ok || missing.Path != a.config || !errors.Is(missing, fs.ErrNotExist) {
 		return err
 	}
-	return fmt.Errorf("%w\n"+firstSteps, err, a.configArgument())
+	return fmt.Errorf("%w\n%s", err, fmt.Sprintf(firstSteps, programName(), a.configArgument()))
 }
+
+// programName returns the program as the user has called it, such as ./gateway, which may not be in the PATH.
+func programName() string { return shellQuote(os.Args[0]) }
 
 // configArgument returns what a printed command needs to select the configuration file, with a leading space.
 func (a *app) configArgument() string {
@@ -100,9 +102,11 @@ func (a *app) configArgument() string {
 	return " --config " + shellQuote(a.config)
 }
 
+var plainWord = regexp.MustCompile(`^[\w./-]+$`)
+
 // shellQuote returns text as one word of a POSIX shell.
 func shellQuote(text string) string {
-	if regexp.MustCompile(`^[\w./-]+$`).MatchString(text) {
+	if plainWord.MatchString(text) {
 		return text
 	}
 	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"

@@ -73,7 +73,7 @@ func TestInitQuotesTheFileInItsCommands(t *testing.T) {
 
 	path, output := initFile(t, "ann's $HOME.yaml")
 
-	want := "  gateway --config '" + filepath.Dir(path) + `/ann'\''s $HOME.yaml'` + "\n"
+	want := " --config '" + filepath.Dir(path) + `/ann'\''s $HOME.yaml'` + "\n"
 	if !strings.Contains(output, want) {
 		t.Errorf("got\n%s\nwant the line %s", output, want)
 	}
@@ -88,10 +88,17 @@ func TestGatewayInAnEmptyDirectorySaysWhatToDo(t *testing.T) {
 
 	code := harness.Spawn(t, cmd).ExitCode()
 
-	want := regexp.MustCompile(`(?s)config.yaml: no such file.*gateway init\n.*gateway proxy --to`)
+	want := regexp.MustCompile(`(?s)config.yaml: no such file.* init\n.* proxy --to`)
 	if code != exitFailure || !want.MatchString(output.String()) {
 		t.Errorf("got exit code %d and\n%s\nwant %d and %s", code, output.String(), exitFailure, want)
 	}
+}
+
+func TestAdviceForAMissingFileNamesIt(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "other.yaml")
+
+	expectOutput(t, exitFailure, ` init --config \S+/other.yaml\n`, "--config", path)
 }
 
 // `gateway init` is no help if the configuration exists.
@@ -101,7 +108,7 @@ func TestOtherMissingFilesGetNoAdviceToInit(t *testing.T) {
 
 	got := harness.Run(t, nil, "run", path).Stderr
 
-	if !strings.Contains(got, "keys.yaml") || strings.Contains(got, "gateway init") {
+	if !strings.Contains(got, "keys.yaml") || strings.Contains(got, " init") {
 		t.Errorf("got\n%s\nwant an error about keys.yaml alone", got)
 	}
 }

@@ -1,5 +1,6 @@
 # The gateway reloads this file when it changes. To validate it: gateway check
 # All keys: https://github.com/go-api-gateway-pro/gateway/blob/main/docs/reference/configuration.md
+# API keys are stored for this file's path. Before you move it, read docs/operate/state.md#location in that repository.
 
 routes:
   - path: "/hello"                        # the gateway responds by itself
