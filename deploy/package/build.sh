@@ -2,7 +2,9 @@
 # Usage: build.sh VERSION ARCH BINARY NAME
 # Writes NAME.deb and NAME.rpm, with a binary for Linux on ARCH, such as amd64. Run it in the root of the repository.
 set -eu
-export VERSION="$1" ARCH="$2"
+# The fifth commit after 1.0.0 is 1.0.0-5-gabcdef for Git. Package managers would take that for a prerelease of 1.0.0.
+VERSION=$(echo "$1" | sed -E 's/-([0-9]+)-g[0-9a-f]+/+\1/; s/-dirty$//')
+export VERSION ARCH="$2"
 target=$(cd "$(dirname "$4")" && pwd)/$(basename "$4")
 dir=$(mktemp -d)
 trap 'rm -r "$dir"' EXIT
