@@ -1,6 +1,5 @@
 #!/bin/sh
-# Runs after an installation or an upgrade. dpkg passes "configure" and the former version, if there is one. rpm passes
-# the number of installed versions, which is 2 during an upgrade.
+# Runs after an installation or an upgrade.
 set -eu
 config=/etc/gateway/config.yaml
 own_unit=/etc/systemd/system/gateway.service
@@ -40,14 +39,15 @@ if [ ! -d /run/systemd/system ]; then
 fi
 systemctl daemon-reload
 
-if grep -qs /usr/local/bin/gateway $own_unit; then
+if grep -qs '^ExecStart=/usr/local/bin/gateway' $own_unit; then
   echo "$own_unit runs /usr/local/bin/gateway. To use the package, delete both files, and run:" >&2
   echo "  systemctl reenable gateway && systemctl restart gateway" >&2
   exit 0
 fi
 
-# An upgrade never writes the file, because a running gateway would load it in place of its routes.
-case "$1 ${2:-}" in
-  "configure " | "1 ") create_config ;;
-  "configure "* | "2 ") if systemctl is-active --quiet gateway; then restart_if_safe; fi ;;
-esac
+# A running gateway gets no new file, which it would load in place of its routes.
+if systemctl is-active --quiet gateway; then
+  restart_if_safe
+else
+  create_config
+fi

@@ -4,7 +4,7 @@
 set -eu
 
 # A gateway that was installed by hand does not belong to the package.
-if grep -qs /usr/local/bin/gateway /etc/systemd/system/gateway.service; then
+if grep -qs '^ExecStart=/usr/local/bin/gateway' /etc/systemd/system/gateway.service; then
   exit 0
 fi
 

@@ -118,11 +118,14 @@ func testCautiousUpgrades(m *machine) {
 	m.run("dpkg --compare-versions $(dpkg-query -Wf '${Version}' go-api-gateway-pro) gt 0.0.1") // five commits later
 	m.run("cp -p " + packageConfig + " valid.yaml")
 
+	const ownUnit = "/etc/systemd/system/gateway.service"
+	const copyUnit = "(echo '# was /usr/local/bin/gateway'; cat /usr/lib/systemd/system/gateway.service) >" + ownUnit
 	for _, test := range []struct{ name, before, wantOutput string }{
 		{"a stopped gateway", "systemctl stop gateway", ""},
 		{"a file that is refused", "echo unknown: key >>" + packageConfig, "Correct " + packageConfig},
 		{"a missing file", "rm " + packageConfig, "Correct " + packageConfig},
-		{"a changed unit", "mkdir /etc/systemd/system/gateway.service.d", "you have changed the unit"},
+		{"a copy of the unit", copyUnit, "you have changed the unit"},
+		{"a drop-in", "rm " + ownUnit + "; mkdir " + ownUnit + ".d", "you have changed the unit"},
 	} {
 		m.run("cp -p valid.yaml " + packageConfig + "; systemctl start gateway; " + test.before)
 		before := m.gatewayPID()
