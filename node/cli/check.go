@@ -81,10 +81,10 @@ func (a *app) loadConfig(noEnv bool) (cfg *config.Config, err error) {
 }
 
 // printInvalid returns the error with which a command fails for an invalid configuration. With --json, it first prints
-// the problems as a [checkResult]. Otherwise, it returns err unchanged, and [Run] prints it.
+// the problems as a [checkResult]. Otherwise, it returns the error, and [Run] prints it.
 func (a *app) printInvalid(err error) error {
 	if !a.isJSON {
-		return err
+		return a.withFirstSteps(err)
 	}
 
 	result := checkResult{Warnings: []string{}, Notes: []string{}}

@@ -39,8 +39,8 @@ Commands for the running gateway need the admin token from the file:
   export ADMIN_TOKEN=$(awk '$1 == "token:" { print $2 }' <%[1]s)
   %[3]s status`
 
-// firstSteps follows the error of a node whose file does not exist. Its arguments are the program, and the flag that
-// selects the file.
+// firstSteps follows the error for a file that does not exist. Its arguments are the program, and the flag that selects
+// the file.
 const firstSteps = `
 Write a file to start from:     %[1]s init%[2]s
 Or use another file:            %[1]s --config FILE
