@@ -204,8 +204,10 @@ func TestMemberChangesAddress(t *testing.T) {
 	peers, records, _ := startThree(t, fastProbes)
 
 	opts := peerOptions("mover", peers[0].Addr())
-	opts.Config.Bind = "0.0.0.0:0" // listens on both of its later addresses
-	opts.tune = fastProbes
+	opts.tune = func(conf *memberlist.Config) {
+		fastProbes(conf)
+		conf.PushPullInterval = time.Second // tells peers that have missed the move, and found the old address dead
+	}
 	mover := startPeer(t, opts)
 	own := newRecords("mover")
 	send := mover.AddState("records", own)
@@ -215,9 +217,7 @@ func TestMemberChangesAddress(t *testing.T) {
 
 	// After each move, the member has the same name and metadata, and its broadcasts arrive.
 	for _, newIP := range []string{"127.0.0.2", "127.0.0.3"} {
-		if err := mover.rebind(netip.MustParseAddr(newIP)); err != nil {
-			t.Fatal(err)
-		}
+		moveTo(t, mover, netip.MustParseAddr(newIP))
 
 		isMoverAtNewIP := func(m Member) bool {
 			return m.Name == "mover" && strings.HasPrefix(m.Address, newIP+":") && m.WithoutRedis
@@ -239,6 +239,19 @@ func TestMemberChangesAddress(t *testing.T) {
 
 	if err := mover.Leave(t.Context()); err != nil {
 		t.Errorf("leave: %v", err)
+	}
+}
+
+// moveTo gives a peer a new IP address, and takes the old one away. On loopback, a peer that listens on 0.0.0.0 would
+// still answer there, and memberlist keeps an old address that it has heard of for as long as that answers.
+func moveTo(t *testing.T, peer *Peer, ip netip.Addr) {
+	t.Helper()
+	moving := *peer.instance.Load()
+	moving.local.bind = netip.AddrPortFrom(ip, moving.local.bind.Port())
+	peer.instance.Store(&moving)
+
+	if err := peer.rebind(ip); err != nil {
+		t.Fatal(err)
 	}
 }
 
