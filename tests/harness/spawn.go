@@ -2,7 +2,12 @@ package harness
 
 import (
 	"cmp"
+	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -12,6 +17,8 @@ import (
 
 // stopTimeout is longer than the default drain timeout.
 const stopTimeout = 45 * time.Second
+
+var activeState = regexp.MustCompile(`(?m)^State:\s+[RSD]`)
 
 // Process is a child process, such as a gateway, Redis or nginx. Its methods may also be called after it has exited.
 type Process struct {
@@ -38,8 +45,28 @@ func Spawn(tb testing.TB, cmd *exec.Cmd) *Process {
 // PID returns the process id.
 func (p *Process) PID() int { return p.cmd.Process.Pid }
 
-// Signal sends a signal.
-func (p *Process) Signal(signal syscall.Signal) { _ = p.cmd.Process.Signal(signal) }
+// Signal sends a signal. After SIGSTOP, it waits until the process has stopped: the kernel hands the signal to one
+// thread, and until a busy machine runs that thread, the others can still answer requests.
+func (p *Process) Signal(signal syscall.Signal) {
+	if err := p.cmd.Process.Signal(signal); err != nil || signal != syscall.SIGSTOP {
+		return
+	}
+
+	// The deadline is for a process that something else has continued.
+	for deadline := time.Now().Add(stopTimeout); p.hasActiveThread() && time.Now().Before(deadline); {
+		time.Sleep(time.Millisecond)
+	}
+}
+
+// hasActiveThread reports whether a thread is running or sleeping, and so has neither stopped nor exited. Without
+// Linux's /proc, it reports false.
+func (p *Process) hasActiveThread() bool {
+	files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", p.PID()))
+	return slices.ContainsFunc(files, func(file string) bool {
+		status, _ := os.ReadFile(file) // fails if the thread has just exited
+		return activeState.Match(status)
+	})
+}
 
 // Terminate sends SIGTERM and waits until the process has exited.
 func (p *Process) Terminate() {
